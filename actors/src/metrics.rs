@@ -334,7 +334,7 @@ impl Meters {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     /// Open connections.
-    pub(crate) open: usize,
+    pub(crate) connections: usize,
     /// Disconnects not yet recorded by the owner.
     pub(crate) disconnects: usize,
     /// Abandoned connects that may have been recorded.
@@ -365,7 +365,7 @@ impl ForwardMeters {
 
     pub(crate) fn set_totals(&self, totals: Totals) {
         let to_f64 = |number| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
-        self.connections.set(to_f64(totals.open));
+        self.connections.set(to_f64(totals.connections));
         self.pending_disconnects.set(to_f64(totals.disconnects));
         self.in_doubt.set(to_f64(totals.abandoned));
     }

@@ -84,7 +84,7 @@ pub(crate) async fn kill(options: Options) -> Result<ExitCode> {
     )?;
     let run = Run::start(&options, seed, launcher).await?;
     let history = run.faults(&options, seed, None).await?;
-    conclude("kill", &options, seed, &history, None, &folder)
+    report_verdict("kill", &options, seed, &history, None, &folder)
 }
 
 /// `umbel-chaos powercut`
@@ -97,7 +97,7 @@ pub(crate) async fn powercut(options: Options) -> Result<ExitCode> {
     let launcher = Launcher::new(&options.umbel, &folder, &config)?;
     let run = Run::start(&options, seed, launcher).await?;
     let history = run.faults(&options, seed, Some(&disk)).await?;
-    conclude("powercut", &options, seed, &history, void_reason, &folder)
+    report_verdict("powercut", &options, seed, &history, void_reason, &folder)
 }
 
 /// Returns the requested working directory, or creates a temporary one.
@@ -154,7 +154,7 @@ pub(crate) async fn check_controls(
     })
 }
 
-fn conclude(
+fn report_verdict(
     fault: &str,
     options: &Options,
     seed: u64,
@@ -171,7 +171,7 @@ fn conclude(
         void: void_reason,
         verdict,
     }
-    .conclude(&events, folder)
+    .print_and_save(&events, folder)
 }
 
 /// The load and the node it runs against.

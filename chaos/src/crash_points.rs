@@ -57,7 +57,7 @@ pub const POINTS: &[&str] = &[
 ];
 
 /// The point of this name.
-pub fn known(name: &str) -> Result<&'static str, String> {
+pub fn parse_crash_point(name: &str) -> Result<&'static str, String> {
     let point = POINTS.iter().find(|point| **point == name);
     point
         .copied()

@@ -17,7 +17,7 @@ pub type Shadows = BTreeMap<String, ShadowCopy>;
 pub struct Mirror {
     shadows: Shadows,
     /// Shadows that the feed has changed. Their first change may be older than the export.
-    followed: BTreeSet<String>,
+    changed_by_feed: BTreeSet<String>,
     pub changes: u64,
     pub violations: Vec<String>,
 }
@@ -25,14 +25,14 @@ pub struct Mirror {
 impl Mirror {
     pub fn load(&mut self, export: Shadows) {
         self.shadows = export;
-        self.followed.clear();
+        self.changed_by_feed.clear();
     }
 
     /// Checks that the feed neither skips nor repeats a version.
     pub fn apply(&mut self, key: &str, next: ShadowCopy) {
         self.changes += 1;
         let version = next.version;
-        let is_first = self.followed.insert(key.to_owned());
+        let is_first = self.changed_by_feed.insert(key.to_owned());
         let previous = self.shadows.insert(key.to_owned(), next);
 
         // The version of a deleted shadow can expire.
@@ -50,10 +50,10 @@ impl Mirror {
     pub fn differences(&self, cluster: &Shadows) -> Vec<String> {
         let keys: BTreeSet<_> = self.shadows.keys().chain(cluster.keys()).collect();
         let differences = keys.into_iter().filter_map(|key| {
-            let copy = self.shadows.get(key).filter(|copy| copy.content.is_some());
-            let stored = cluster.get(key);
-            (copy != stored).then(|| {
-                format!("G14: a follower has {copy:?} for {key}, and the cluster {stored:?}")
+            let mirrored_shadow = self.shadows.get(key).filter(|mirrored_shadow| mirrored_shadow.content.is_some());
+            let stored_shadow = cluster.get(key);
+            (mirrored_shadow != stored_shadow).then(|| {
+                format!("G14: a follower has {mirrored_shadow:?} for {key}, and the cluster {stored_shadow:?}")
             })
         });
         differences.collect()

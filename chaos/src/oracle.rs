@@ -71,9 +71,9 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    fn check(&mut self, holds: bool, violation: impl FnOnce() -> String) {
+    fn check(&mut self, is_satisfied: bool, violation: impl FnOnce() -> String) {
         self.compared += 1;
-        if !holds {
+        if !is_satisfied {
             self.violations.push(violation());
         }
     }
@@ -81,13 +81,15 @@ impl Verdict {
     fn check_if(
         &mut self,
         rule: &'static str,
-        applies: bool,
-        holds: bool,
+        is_applicable: bool,
+        is_satisfied: bool,
         evidence: &dyn std::fmt::Debug,
     ) {
-        *self.rules.entry(rule).or_default() += u64::from(applies);
-        if applies {
-            self.check(holds, || format!("violates \"{rule}\": {evidence:?}"));
+        *self.rules.entry(rule).or_default() += u64::from(is_applicable);
+        if is_applicable {
+            self.check(is_satisfied, || {
+                format!("violates \"{rule}\": {evidence:?}")
+            });
         }
     }
 
@@ -178,20 +180,20 @@ fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut V
     by_end.sort_by_key(|operation| operation.ended);
 
     let mut ended = by_end.into_iter().peekable();
-    let mut floor = 0;
+    let mut min_version = 0;
     for operation in by_begin {
-        while let Some(earlier) = ended.next_if(|other| other.ended < operation.began) {
-            floor = floor.max(version_of(earlier));
+        while let Some(predecessor) = ended.next_if(|other| other.ended < operation.began) {
+            min_version = min_version.max(version_of(predecessor));
         }
         let version = version_of(operation);
         let is_update = matches!(operation.action, Action::Update { .. });
         verdict.check(
             if is_update {
-                version > floor
+                version > min_version
             } else {
-                version >= floor
+                version >= min_version
             },
-            || format!("{device}: {operation:?} after version {floor} was returned"),
+            || format!("{device}: {operation:?} after version {min_version} was returned"),
         );
     }
 

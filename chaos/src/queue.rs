@@ -60,9 +60,9 @@ impl Queue {
         let node = nodes
             .any(&mut seeded_rng(self.seed, RngPurpose::Queue(self.n)))
             .await?;
-        let this = self.clone();
+        let queue = self.clone();
         let endpoints = node.endpoints;
-        node.run(async move { this.prepare_on(endpoints).await })
+        node.run(async move { queue.prepare_on(endpoints).await })
             .await?
     }
 
@@ -89,11 +89,11 @@ impl Queue {
         let mut number = 0;
         while !*stop.borrow() {
             let node = nodes.any(&mut rng).await?;
-            let this = self.clone();
+            let queue = self.clone();
             let endpoints = node.endpoints;
             let stop = stop.clone();
             let session = async move {
-                let result = this.publish_on(endpoints, &mut number, &stop).await;
+                let result = queue.publish_on(endpoints, &mut number, &stop).await;
                 (number, result)
             };
 
@@ -139,11 +139,12 @@ impl Queue {
         while !*stop.borrow() {
             let node = nodes.any(&mut rng).await?;
             let stay_until = Instant::now() + Duration::from_millis(rng.random_range(50..1000));
-            let this = self.clone();
+            let queue = self.clone();
             let endpoints = node.endpoints;
             let stop = stop.clone();
             let session = async move {
-                this.receive(endpoints, stay_until, || *stop.borrow())
+                queue
+                    .receive(endpoints, stay_until, || *stop.borrow())
                     .await
                     .is_ok()
             };
@@ -155,11 +156,11 @@ impl Queue {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while Instant::now() < deadline && !self.drained() {
             let node = nodes.any(&mut rng).await?;
-            let this = self.clone();
+            let queue = self.clone();
             let endpoints = node.endpoints;
             let session = async move {
-                let drained = || this.drained();
-                this.receive(endpoints, deadline, drained).await.is_ok()
+                let is_drained = || queue.drained();
+                queue.receive(endpoints, deadline, is_drained).await.is_ok()
             };
             node.run(session).await?;
         }

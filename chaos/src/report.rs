@@ -26,7 +26,7 @@ pub(crate) struct Report<'a> {
 
 impl Report<'_> {
     /// Prints the result, saves the history of a failed run, and returns the exit code.
-    pub(crate) fn conclude(mut self, events: &Events, folder: &Path) -> Result<ExitCode> {
+    pub(crate) fn print_and_save(mut self, events: &Events, folder: &Path) -> Result<ExitCode> {
         if self.void.is_none() && self.verdict.is_void() {
             self.void = Some("too little was compared".to_owned());
         }
@@ -63,12 +63,12 @@ impl Report<'_> {
         )
         .context("report.json")?;
 
-        let passed = self.void.is_none() && self.verdict.violations.is_empty();
-        if !passed {
+        let has_passed = self.void.is_none() && self.verdict.violations.is_empty();
+        if !has_passed {
             fs::write(folder.join("history.json"), serde_json::to_vec(events)?)?;
             println!("history kept in {}", folder.display());
         }
-        Ok(if passed {
+        Ok(if has_passed {
             ExitCode::SUCCESS
         } else {
             ExitCode::FAILURE

@@ -48,7 +48,7 @@ pub struct ClockOffset {
     /// Measurement uncertainty: half the round-trip time.
     pub error: Duration,
     /// The skew exceeds [`TOLERANCE`] even allowing for the uncertainty.
-    pub differs: bool,
+    pub is_skewed: bool,
 }
 
 /// The clocks of the other nodes, as this one measures them.
@@ -238,7 +238,7 @@ impl OffsetSample {
 #[derive(Debug, Default)]
 struct OffsetSamples {
     recent: VecDeque<OffsetSample>,
-    differs: bool,
+    is_skewed: bool,
 }
 
 impl OffsetSamples {
@@ -259,32 +259,32 @@ impl OffsetSamples {
             node,
             ahead_ms,
             error,
-            differs: self.differs,
+            is_skewed: self.is_skewed,
         })
     }
 
     /// Updates the skew flag and logs changes. The flag is unchanged while the offset is within the
     /// uncertainty of the limit.
-    fn update_skew(&mut self, me: NodeId, node: NodeId) {
+    fn update_skew(&mut self, local_id: NodeId, peer_id: NodeId) {
         let Some(OffsetSample { ahead_ms, error }) = self.median() else {
             return;
         };
 
         let skew = Duration::from_millis(ahead_ms.unsigned_abs());
-        if !self.differs && skew > TOLERANCE + error {
-            self.differs = true;
+        if !self.is_skewed && skew > TOLERANCE + error {
+            self.is_skewed = true;
             tracing::warn!(
-                node = me.0,
-                other = node.0,
+                node = local_id.0,
+                other = peer_id.0,
                 other_is_ahead_ms = ahead_ms,
                 error_ms = error.as_millis(),
                 "the clocks of two nodes differ: timestamps in shadows and logs are wrong, and certificates and logins can be accepted too early or too long; synchronize the clocks with chrony or NTP"
             );
-        } else if self.differs && skew + error <= TOLERANCE {
-            self.differs = false;
+        } else if self.is_skewed && skew + error <= TOLERANCE {
+            self.is_skewed = false;
             tracing::info!(
-                node = me.0,
-                other = node.0,
+                node = local_id.0,
+                other = peer_id.0,
                 other_is_ahead_ms = ahead_ms,
                 "the clocks of two nodes agree again"
             );
@@ -301,7 +301,7 @@ fn local_skew(offsets: &[ClockOffset]) -> Option<ClockOffset> {
         with_me.filter(|other| skewed(*other, ahead_ms)).count()
     };
     let own_disagreements = disagreements(0);
-    let skewed = offsets.iter().filter(|offset| offset.differs);
+    let skewed = offsets.iter().filter(|offset| offset.is_skewed);
     let no_worse = skewed.filter(|offset| disagreements(offset.ahead_ms) <= own_disagreements);
     no_worse.copied().max_by_key(|offset| offset.ahead_ms.abs())
 }

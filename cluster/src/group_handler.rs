@@ -52,7 +52,7 @@ impl GroupHandler {
 
         if let RaftRequest::Met {
             met: last_seen_boot,
-            yours,
+            yours: local_boot,
         } = request
         {
             let Some(rollback_guard) = self.rollback_guard.upgrade() else {
@@ -60,7 +60,7 @@ impl GroupHandler {
             };
             tokio::spawn(async move {
                 let result = rollback_guard
-                    .handle_boot_check(from, last_seen_boot.map(Boot), Boot(yours))
+                    .handle_boot_check(from, last_seen_boot.map(Boot), Boot(local_boot))
                     .await;
                 mux.reply(from, id, &RaftResponse::Done(result));
             });

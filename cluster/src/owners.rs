@@ -168,27 +168,31 @@ impl Owners {
 
     fn handle_announcement(&self, from: NodeId, announcement: Announcement) {
         let mut state = self.state.lock();
-        let changed = match announcement {
-            Announcement::All(owned) => {
-                let shards: BTreeSet<ShardId> = owned.iter().map(|(shard, _)| *shard).collect();
+        let has_changed = match announcement {
+            Announcement::All(owned_shards) => {
+                let shards: BTreeSet<ShardId> =
+                    owned_shards.iter().map(|(shard, _)| *shard).collect();
                 let count_before = state.announced.len();
                 state
                     .announced
                     .retain(|shard, owner| owner.node != from || shards.contains(shard));
                 let any_removed = state.announced.len() < count_before;
-                state.gained(from, owned) || any_removed
+                state.record_gained_shards(from, owned_shards) || any_removed
             },
-            Announcement::Changed { gained, lost } => {
-                let mut changed = false;
-                for (shard, term) in lost {
-                    changed |= state.lost(from, shard, term);
+            Announcement::Changed {
+                gained: gained_shards,
+                lost: lost_shards,
+            } => {
+                let mut has_changed = false;
+                for (shard, term) in lost_shards {
+                    has_changed |= state.lost(from, shard, term);
                 }
-                state.gained(from, gained) || changed
+                state.record_gained_shards(from, gained_shards) || has_changed
             },
         };
         drop(state);
 
-        if changed {
+        if has_changed {
             self.changed();
         }
     }
@@ -211,8 +215,8 @@ impl Owners {
 }
 
 impl OwnershipState {
-    fn gained(&mut self, from: NodeId, shards: Vec<(ShardId, Term)>) -> bool {
-        let mut changed = false;
+    fn record_gained_shards(&mut self, from: NodeId, shards: Vec<(ShardId, Term)>) -> bool {
+        let mut has_changed = false;
         for (shard, term) in shards {
             let is_stale = self
                 .announced
@@ -220,10 +224,10 @@ impl OwnershipState {
                 .is_some_and(|current| term <= current.term);
             if !is_stale {
                 self.announced.insert(shard, Owner { node: from, term });
-                changed = true;
+                has_changed = true;
             }
         }
-        changed
+        has_changed
     }
 
     fn lost(&mut self, from: NodeId, shard: ShardId, term: Term) -> bool {

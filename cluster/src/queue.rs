@@ -110,10 +110,10 @@ impl Waiting {
         let mut batch: Vec<Proposal> = Vec::new();
         let mut bytes = 0;
         while let Some(next) = self.proposals.front() {
-            let fits = batch.len() < limits.batch_commands_max
+            let fits_in_batch = batch.len() < limits.batch_commands_max
                 && bytes + next.weight <= limits.batch_bytes_max
                 && batch.last().is_none_or(|last| last.term == next.term);
-            if !fits && !batch.is_empty() {
+            if !fits_in_batch && !batch.is_empty() {
                 break;
             }
             bytes += next.weight;

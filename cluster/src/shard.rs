@@ -147,8 +147,8 @@ impl Shard {
         self.has_remedy(Remedy::FreeSpace)
     }
 
-    fn has_remedy(&self, wanted: Remedy) -> bool {
-        matches!(&*self.slot.read(), Slot::Down { remedy, .. } if *remedy == wanted)
+    fn has_remedy(&self, expected: Remedy) -> bool {
+        matches!(&*self.slot.read(), Slot::Down { remedy, .. } if *remedy == expected)
     }
 
     /// Disables voting and campaigning until the replica has caught up. A stopped replica persists

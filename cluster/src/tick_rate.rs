@@ -25,7 +25,7 @@ impl PollRate {
     }
 
     /// Wakes all pollers and switches to fast polling.
-    pub(crate) fn boost(&self) {
+    pub(crate) fn start_fast_polling(&self) {
         self.0.send_replace(Instant::now() + FAST_POLL_PERIOD);
     }
 
@@ -95,7 +95,7 @@ mod tests {
 
         let changed = async {
             tokio::time::sleep(CALM / 2).await;
-            attention.boost();
+            attention.start_fast_polling();
         };
         let since = Instant::now();
         tokio::join!(looks.tick(), changed);

@@ -75,7 +75,7 @@ pub(crate) async fn run(
             let Some(group) = shard.group() else { continue };
             let action = group.tick(now, |node| !connected.contains(&node));
             if action == TickAction::CampaignSoon {
-                mux.poll_rate().boost();
+                mux.poll_rate().start_fast_polling();
             }
             perform(action, group, is_heartbeat_due).await;
         }

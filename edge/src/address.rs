@@ -21,7 +21,8 @@ impl Server {
         let hint = "expected https://HOST:8444";
         let (scheme, rest) = split_scheme(text, "https");
         let url = format!("{scheme}://{rest}");
-        let (uri, host) = authority(&url).ok_or_else(|| Error::invalid("the server", hint))?;
+        let (uri, host) =
+            parse_uri_and_host(&url).ok_or_else(|| Error::invalid("the server", hint))?;
         if !matches!(scheme.as_str(), "https" | "http") || uri.query().is_some() {
             return Err(Error::invalid("the server", hint));
         }
@@ -48,7 +49,7 @@ impl Broker {
         let hint = "expected HOST:8883 or mqtts://HOST:8883; only TLS is supported";
         let invalid = || Error::invalid("the MQTT address", hint);
         let (scheme, rest) = split_scheme(text, "mqtts");
-        let (uri, host) = authority(&format!("{scheme}://{rest}")).ok_or_else(invalid)?;
+        let (uri, host) = parse_uri_and_host(&format!("{scheme}://{rest}")).ok_or_else(invalid)?;
         if !matches!(scheme.as_str(), "mqtts" | "ssl" | "tls") || uri.path().len() > 1 {
             return Err(invalid());
         }
@@ -83,7 +84,7 @@ fn split_scheme<'a>(text: &'a str, default_scheme: &str) -> (String, &'a str) {
 }
 
 /// Parses a URL and its host. Requires a host and a valid port, if any, and rejects user info.
-fn authority(url: &str) -> Option<(Uri, String)> {
+fn parse_uri_and_host(url: &str) -> Option<(Uri, String)> {
     let uri: Uri = url.parse().ok()?;
     let authority = uri.authority()?.as_str();
     let host = uri.host()?;

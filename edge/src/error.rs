@@ -220,6 +220,6 @@ impl Error {
 pub(crate) fn sanitize_line(text: &str) -> String {
     const CHARACTERS_MAX: usize = 400;
     let characters = text.trim().chars().take(CHARACTERS_MAX);
-    let plain = characters.map(|c| if c.is_control() { ' ' } else { c });
-    plain.collect()
+    let printable_chars = characters.map(|c| if c.is_control() { ' ' } else { c });
+    printable_chars.collect()
 }

@@ -229,18 +229,19 @@ impl<In: Transport> Connector<In> for Tls {
     fn connect(
         &self,
         details: &ConnectionDetails<'_>,
-        plain: Option<In>,
+        tcp_transport: Option<In>,
     ) -> Result<Option<Self::Out>, ureq::Error> {
-        let plain = plain.ok_or(ureq::Error::ConnectionFailed)?;
+        let tcp_transport = tcp_transport.ok_or(ureq::Error::ConnectionFailed)?;
         if !details.needs_tls() {
-            return Ok(Some(Either::A(plain)));
+            return Ok(Some(Either::A(tcp_transport)));
         }
 
         let name = ServerName::try_from(self.host.clone()).map_err(std::io::Error::other)?;
         let session = ClientConnection::new(Arc::clone(&self.tls), name);
         let mut session = session.map_err(std::io::Error::other)?;
 
-        let mut socket = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
+        let mut socket =
+            TransportAdapter::new(tcp_transport.boxed(), Arc::clone(&details.current_time));
         socket.set_timeout(details.timeout);
         session.complete_io(&mut socket)?;
 

@@ -315,7 +315,8 @@ impl ConnectionShared {
                     .and_then(|packet_bytes_max| usize::try_from(packet_bytes_max).ok());
                 let packet_bytes_max = Some(packet_bytes_max.unwrap_or(usize::MAX));
                 self.state.update(|state| {
-                    (state.packet_bytes_max, state.assigned_id) = (packet_bytes_max, id);
+                    state.packet_bytes_max = packet_bytes_max;
+                    state.assigned_id = id;
                 });
             },
             Packet::PubAck(ack) => {

@@ -140,14 +140,16 @@ impl Assignment {
     }
 
     pub(crate) fn receives_broadcast(&self, device: u32) -> bool {
-        let sessions = self
+        let session_limit = self
             .shape
             .broadcast
             .as_ref()
             .and_then(|broadcast| broadcast.persistent_sessions);
-        let earlier =
+        let preceding_sessions =
             f64::from(self.worker + device * self.workers) * self.shape.session.persistent;
-        sessions.is_none_or(|sessions| self.is_persistent(device) && earlier < f64::from(sessions))
+        session_limit.is_none_or(|session_limit| {
+            self.is_persistent(device) && preceding_sessions < f64::from(session_limit)
+        })
     }
 
     /// Chooses a share of the whole fleet, evenly over the workers.

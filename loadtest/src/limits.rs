@@ -112,26 +112,26 @@ pub(crate) fn raise_files() -> Result<u64> {
 
 /// Checks that the connections fit in memory, and describes their usage.
 fn check_memory(connections: u64, bytes_per_connection: u64, available: u64) -> Result<String> {
-    let needed = connections * bytes_per_connection;
-    let memory = available / 100 * MEMORY_PERCENT;
+    let required_bytes = connections * bytes_per_connection;
+    let usable_bytes = available / 100 * MEMORY_PERCENT;
     ensure!(
-        needed <= memory,
+        required_bytes <= usable_bytes,
         "memory: {connections} connections take {} MiB, {} MiB are available: at most {}",
-        needed >> 20,
-        memory >> 20,
-        memory / bytes_per_connection
+        required_bytes >> 20,
+        usable_bytes >> 20,
+        usable_bytes / bytes_per_connection
     );
     Ok(format!(
         "{} of {} MiB of memory",
-        needed >> 20,
-        memory >> 20
+        required_bytes >> 20,
+        usable_bytes >> 20
     ))
 }
 
 impl MachineLimits {
     fn divide(self, devices: u64, server: &Server) -> Result<WorkerPlan> {
         let is_local_server = is_local(server);
-        let ends = if is_local_server { 2 } else { 1 };
+        let sockets_per_device = if is_local_server { 2 } else { 1 };
 
         let per_worker = self.files.min(PER_WORKER).saturating_sub(OTHER_FILES);
         ensure!(
@@ -148,10 +148,10 @@ impl MachineLimits {
         );
 
         ensure!(
-            devices * ends <= self.system_files,
+            devices * sockets_per_device <= self.system_files,
             "open files: the system has {} left, {devices} devices need {}; raise fs.file-max",
             self.system_files,
-            devices * ends
+            devices * sockets_per_device
         );
         if let Some(files) = self.server_files {
             ensure!(

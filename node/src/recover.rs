@@ -57,7 +57,7 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
     };
 
     let now = SystemClock::start().wall();
-    let result = remake(&store.ledger(), &old_identity, now).await;
+    let result = rebuild_cluster(&store.ledger(), &old_identity, now).await;
     store.close().await;
     let (identity, others, skipped) = result?;
     identity.save(folder)?;
@@ -77,7 +77,7 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
 
     for (shards, problem) in [
         (&report.missing, "without a replica here: empty now"),
-        (&report.behind, "with a replica here that was not complete"),
+        (&report.lagging, "with a replica here that was not complete"),
         (&damaged, "damaged here: not served"),
     ] {
         if !shards.is_empty() {
@@ -93,14 +93,15 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
 
 /// Skips the versions that the lost nodes may have used, then writes the new cluster map. It can be
 /// repeated until that write.
-async fn remake(
+async fn rebuild_cluster(
     ledger: &Arc<dyn Ledger>,
     old_identity: &ClusterIdentity,
     now: Timestamp,
 ) -> Result<(ClusterIdentity, Vec<NodeId>, u64)> {
-    let skipped = versions::raise_versions(ledger, versions::last_change(ledger)?, now).await?;
-    let (identity, others) = refound(ledger.as_ref(), old_identity, now).await?;
-    Ok((identity, others, skipped))
+    let skipped_versions =
+        versions::raise_versions(ledger, versions::last_change(ledger)?, now).await?;
+    let (identity, other_nodes) = refound(ledger.as_ref(), old_identity, now).await?;
+    Ok((identity, other_nodes, skipped_versions))
 }
 
 fn list(noun: &str, numbers: impl Iterator<Item = u64>) -> String {

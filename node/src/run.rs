@@ -316,11 +316,15 @@ async fn dev_node(args: DevArgs) -> ExitCode {
             let fleet = dev::SimulatedFleet::from_args(&args);
             let on_ready = |node: &mut Node| {
                 let endpoints = node.endpoints();
-                drop(print_line(dev::welcome(&files, endpoints, args.devices)));
+                drop(print_line(dev::startup_banner(
+                    &files,
+                    endpoints,
+                    args.devices,
+                )));
                 let ports = ports_json(endpoints, Some(&files.ca));
                 files
                     .profiles
-                    .welcome(&ports)
+                    .startup_messages(&ports)
                     .for_each(|line| drop(print_line(line)));
                 if let Some(http) = endpoints.http {
                     drop(print_line(dev::console::login_hint(

@@ -12,7 +12,7 @@ pub(crate) struct Parent {
 
 impl Parent {
     /// Resolves when standard input closes, which happens when the parent exits.
-    pub(crate) async fn gone(&self) {
+    pub(crate) async fn wait_for_exit(&self) {
         if !self.is_watched {
             return std::future::pending().await;
         }
@@ -49,7 +49,7 @@ impl ShutdownSignals {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
-            () = self.parent.gone() => "end of input",
+            () = self.parent.wait_for_exit() => "end of input",
         }
     }
 }

@@ -31,11 +31,11 @@ pub(crate) async fn extend_start_timeout() -> Infallible {
 }
 
 /// Announces the shutdown and extends the stop timeout to cover the drain.
-pub(crate) fn stopping(drain: Duration) {
+pub(crate) fn stopping(drain_window: Duration) {
     notify(NotifyState::Stopping);
-    let needed = (drain + AFTER_DRAIN).as_micros();
+    let timeout_micros = (drain_window + AFTER_DRAIN).as_micros();
     notify(NotifyState::ExtendTimeoutUsec(
-        u32::try_from(needed).unwrap_or(u32::MAX),
+        u32::try_from(timeout_micros).unwrap_or(u32::MAX),
     ));
 }
 

@@ -77,14 +77,14 @@ pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &LATENCY_BUCKETS)?
         .set_buckets_for_metric(Matcher::Suffix("_commands".to_owned()), &BATCH_BUCKETS)?
         .install_recorder()?;
-    let upkeep = handle.clone();
-    let run = move || {
-        upkeep.run_upkeep();
+    let upkeep_handle = handle.clone();
+    let run_upkeep = move || {
+        upkeep_handle.run_upkeep();
         Next::Scheduled
     };
     Task::new("metrics_upkeep")
         .every(HISTOGRAM_DRAIN_INTERVAL)
-        .spawn_fn(run)
+        .spawn_fn(run_upkeep)
         .detach();
     Ok(handle)
 }

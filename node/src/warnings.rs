@@ -301,7 +301,7 @@ impl WatchedCertificate {
         let expires_at = format_unix_time(self.period.not_after);
         let seconds = i64::try_from(now.seconds()).unwrap_or(i64::MAX);
         let days = self.period.not_after.saturating_sub(seconds) / DAY;
-        let advice = match self.role {
+        let consequence = match self.role {
             "server" => "clients will then refuse this server; renew it and reload",
             "authority" => "every client that it signed will then be refused; renew it and reload",
             _ => "the nodes will then refuse each other",
@@ -315,10 +315,10 @@ impl WatchedCertificate {
                 ))
             },
             ValidityStatus::Expired => Some(format!(
-                "{location}: {subject:?} expired at {expires_at}: {advice}"
+                "{location}: {subject:?} expired at {expires_at}: {consequence}"
             )),
             ValidityStatus::Valid if days < EXPIRY_WARNING_DAYS => Some(format!(
-                "{location}: {subject:?} expires at {expires_at}, in {days} d: {advice}"
+                "{location}: {subject:?} expires at {expires_at}, in {days} d: {consequence}"
             )),
             ValidityStatus::Valid => None,
         }

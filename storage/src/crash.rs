@@ -46,7 +46,7 @@ mod armed {
             return;
         };
         if is_due(&trigger, name) && fs::remove_file(path).is_ok() {
-            die();
+            kill_self();
         }
     }
 
@@ -60,7 +60,7 @@ mod armed {
         HITS.fetch_add(1, Ordering::Relaxed) + 1 >= hit_count.unwrap_or(1)
     }
 
-    fn die() {
+    fn kill_self() {
         if kill_process(getpid(), Signal::KILL).is_ok() {
             // Make no further progress until the signal is delivered.
             loop {

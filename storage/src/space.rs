@@ -213,8 +213,9 @@ impl DiskSpace {
     /// Returns `true` if a maintenance write of `bytes` fits. Check this before starting a large
     /// file.
     pub fn fits(&self, bytes: u64) -> bool {
-        let needed = bytes.saturating_add(self.reserve_bytes / 4);
-        self.admits(WritePurpose::Maintenance) && self.free_bytes.load(Ordering::Relaxed) >= needed
+        let required_bytes = bytes.saturating_add(self.reserve_bytes / 4);
+        self.admits(WritePurpose::Maintenance)
+            && self.free_bytes.load(Ordering::Relaxed) >= required_bytes
     }
 
     /// Returns `true` if an optional write of `bytes` stays above the levels at which the history
@@ -247,7 +248,7 @@ impl DiskSpace {
     }
 
     /// Number of writes that the OS has rejected.
-    pub fn refusals(&self) -> u64 {
+    pub fn rejected_write_count(&self) -> u64 {
         self.rejected_writes.load(Ordering::Relaxed)
     }
 

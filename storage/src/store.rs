@@ -395,10 +395,10 @@ impl State for StateStore {
             return Err(StateError::Full);
         }
 
-        let _snapshotting = self.shard(id)?.snapshot_lock.lock();
+        let _snapshot_guard = self.shard(id)?.snapshot_lock.lock();
         let mut applied = self.shard(id)?.applied.lock();
-        let open = || snapshot.open().map_err(to_state_error);
-        let mark = snapshot::read(&mut open()?, id, |_, _, _| Ok(()))?;
+        let open_snapshot = || snapshot.open().map_err(to_state_error);
+        let mark = snapshot::read(&mut open_snapshot()?, id, |_, _, _| Ok(()))?;
         if mark != snapshot.mark {
             let detail = "it was replaced before it was installed".to_owned();
             return Err(StateError::Snapshot { shard: id, detail });
@@ -413,7 +413,7 @@ impl State for StateStore {
                     RowError::Record(detail) | RowError::Store(detail) => StateError::Io(detail),
                 })
             };
-            let result = open().and_then(|mut input| snapshot::read(&mut input, id, put));
+            let result = open_snapshot().and_then(|mut input| snapshot::read(&mut input, id, put));
             result.map(drop).map_err(|error| {
                 if matches!(error, StateError::Full) {
                     return RowError::Full;

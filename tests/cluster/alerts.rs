@@ -78,7 +78,7 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
         ..ClusterOptions::default()
     });
     let evaluator = evaluator(&cluster);
-    let survivor = cluster.others(evaluator)[0];
+    let survivor = cluster.other_indices(evaluator)[0];
     let witness = cluster.node(survivor);
 
     let receiver =

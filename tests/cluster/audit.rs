@@ -51,7 +51,7 @@ fn the_audit_log_keeps_all_changes_in_order_across_a_node_kill() {
 
     let owner = cluster.owner_of("lamp");
     cluster.node_mut(owner).kill();
-    let others = cluster.others(owner);
+    let others = cluster.other_indices(owner);
     for number in 60..100 {
         change(cluster.node(others[number % 2]), number);
     }

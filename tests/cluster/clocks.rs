@@ -46,8 +46,8 @@ fn assert_no_early_expiry(cluster: &Cluster, skewed: usize) {
         assert_eq!(received, payloads, "messages received on node {n}");
     }
 
-    let name = cluster.name_owned_by(cluster.others(skewed)[0], "away");
-    let node = cluster.node(cluster.others(skewed)[0]);
+    let name = cluster.name_owned_by(cluster.other_indices(skewed)[0], "away");
+    let node = cluster.node(cluster.other_indices(skewed)[0]);
     node.connect(Session::new(&name).durable(600)).disconnect();
     let (server, shard) = (node.server(), cluster.shard_of(&name).to_string());
     let new_owner = cluster.id(skewed).to_string();

@@ -56,7 +56,7 @@ fn devices_follow_a_change_although_an_owner_is_killed_in_the_middle() {
         ..ClusterOptions::default()
     });
     let killed = cluster.owner_of("camera-0");
-    let [one, other] = cluster.others(killed)[..] else {
+    let [one, other] = cluster.other_indices(killed)[..] else {
         panic!("three nodes")
     };
     for n in 0..OFFLINE_DEVICES {

@@ -30,7 +30,7 @@ fn g7_an_http_device_is_online_while_it_sends_heartbeats() {
     for through in cluster.indices() {
         assert_eq!(send_heartbeat(&cluster, through, &stays), Some(200));
     }
-    let others = cluster.others(owner);
+    let others = cluster.other_indices(owner);
     let witness = cluster.node(others[0]);
     let since = witness.wait_for_presence(&stays, "online")["since"].clone();
 

@@ -16,7 +16,7 @@ fn write(node: &Member, method: &str, path: &str, body: &str) {
 fn list_sync_continues_after_the_owner_is_killed() {
     let mut cluster = Cluster::start();
     let owner = cluster.owner_of("hq");
-    let others = cluster.others(owner);
+    let others = cluster.other_indices(owner);
     let (node, list) = (cluster.node(others[0]), "sites/hq/enrollments?list=badges");
     write(node, "PUT", "devices/door", r#"{"site":"hq"}"#);
     write(

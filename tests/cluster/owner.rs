@@ -15,7 +15,7 @@ fn f1_a_killed_owner_loses_nothing_and_its_shards_serve_again() {
     let devices: Vec<String> = (0..3)
         .map(|n| cluster.name_owned_by(owner, &format!("camera{n}")))
         .collect();
-    let others = cluster.others(owner);
+    let others = cluster.other_indices(owner);
 
     let writers: Vec<Writer> = devices
         .iter()

@@ -97,7 +97,7 @@ fn f10_a_one_way_partition_leaves_one_owner_that_serves() {
             .update_with_retry(&device, &json!({ "n": 0 }));
         let writer = Writer::start(&cluster, 1, &device);
 
-        for other in cluster.others(partitioned) {
+        for other in cluster.other_indices(partitioned) {
             if blocks_inbound {
                 cluster.block_one_way(partitioned, other);
             }

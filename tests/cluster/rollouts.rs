@@ -323,7 +323,7 @@ fn rollouts_continue_with_exact_counts_after_their_driver_is_killed() {
     let mut cluster = Cluster::start();
     let mut keys = (0..1000).map(|n| format!("key-{n}"));
     let driver = cluster.owner_of(&keys.find(|key| cluster.shard_of(key) == 0).unwrap());
-    let survivor = cluster.node(cluster.others(driver)[0]);
+    let survivor = cluster.node(cluster.other_indices(driver)[0]);
 
     let fleet = Fleet::new(
         survivor.listener_address("http"),

@@ -133,7 +133,7 @@ fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
         }
     }
     cluster.node_mut(owner).kill();
-    let others = cluster.others(owner);
+    let others = cluster.other_indices(owner);
     for n in others {
         eventually("the retained message is available again", || {
             let mut session = cluster.node(n).connect(Session::new(&format!("late-{n}")));

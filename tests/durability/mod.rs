@@ -115,7 +115,7 @@ fn sigterm_drains_the_node_and_exits_cleanly() {
     let mut node = Node::start();
     let mut device = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
-    assert!(device.closes());
+    assert!(device.is_closed_by_peer());
 }
 
 /// G6, G7: a package upgrade must not mark a site's devices offline.

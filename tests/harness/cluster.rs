@@ -261,13 +261,13 @@ impl Cluster {
     }
 
     /// Returns the indices of all nodes except `n`.
-    pub fn others(&self, n: usize) -> Vec<usize> {
+    pub fn other_indices(&self, n: usize) -> Vec<usize> {
         self.indices().filter(|other| *other != n).collect()
     }
 
     /// Partitions a node from all others, in both directions.
     pub fn isolate(&self, n: usize) {
-        for other in self.others(n) {
+        for other in self.other_indices(n) {
             self.block_one_way(n, other);
             self.block_one_way(other, n);
         }

@@ -116,10 +116,10 @@ pub struct TestCa(PathBuf);
 impl TestCa {
     /// Creates the CA and a server certificate for `localhost`.
     pub fn create(folder: &Path) -> Self {
-        let this = Self(folder.join("ca"));
-        this.run(&["init"]);
-        this.run(&["server", "localhost", "127.0.0.1"]);
-        this
+        let ca = Self(folder.join("ca"));
+        ca.run(&["init"]);
+        ca.run(&["server", "localhost", "127.0.0.1"]);
+        ca
     }
 
     /// Issues `name.pem` and `name.key` in the CA's directory.

@@ -22,8 +22,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 static RUNNING_TESTS: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns `full` if `UMBEL_FULL_SIZE` is set, as in `.ci/release`, and otherwise `quick`.
-pub fn sized<T>(quick: T, full: T) -> T {
-    env::var_os("UMBEL_FULL_SIZE").map_or(quick, |_| full)
+pub fn sized<T>(quick_size: T, full_size: T) -> T {
+    env::var_os("UMBEL_FULL_SIZE").map_or(quick_size, |_| full_size)
 }
 
 /// Waits until the machine has CPU time for another test. Only the first call of a test waits.

@@ -94,7 +94,7 @@ impl RawMqtt {
     }
 
     /// Discards incoming data and returns whether the server closed the connection.
-    pub fn closes(&mut self) -> bool {
+    pub fn is_closed_by_peer(&mut self) -> bool {
         let mut rest = Vec::new();
         match self.stream.read_to_end(&mut rest) {
             Ok(_) => true,

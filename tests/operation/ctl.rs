@@ -62,7 +62,7 @@ fn an_operator_sees_and_changes_a_fleet() {
     let clients = expect_success(ctl(&node, &["clients"]));
     assert!(clients.contains("lamp"), "{clients}");
     expect_success(ctl(&node, &["kick", "lamp"]));
-    assert!(lamp.closes());
+    assert!(lamp.is_closed_by_peer());
     assert_eq!(ctl(&node, &["kick", "nobody"]).code, Some(3));
     assert_eq!(
         ctl(&node, &["shadow", "set", "lamp", "--desired", "on"]).code,

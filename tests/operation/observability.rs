@@ -107,7 +107,7 @@ fn no_client_id_can_forge_a_line_of_the_log() {
     let mut odd = RawMqtt::connected(node.endpoints.mqtt, "odd id; <b>", 60);
     let kicked = node.http("DELETE", "/api/v1/clients/odd%20id%3B%20%3Cb%3E", &[], b"");
     assert_eq!(kicked.status, 204, "{}", kicked.text());
-    assert!(odd.closes());
+    assert!(odd.is_closed_by_peer());
     let log = node.log();
     assert!(!log.contains('\u{1b}'), "an escape sequence is in the log");
     for line in log.lines() {

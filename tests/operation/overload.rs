@@ -64,7 +64,7 @@ fn g12_a_flooded_node_rejects_messages_drops_a_stalled_subscriber_and_recovers()
     legacy.send(&framed(0x32, b"\0\x04news\0\x01late"));
 
     eventually("the node recovers", || (stage(&node) < 1.0).then_some(()));
-    assert!(has_shed(&node, "subscribers") && slow.closes());
+    assert!(has_shed(&node, "subscribers") && slow.is_closed_by_peer());
     assert_eq!(legacy.packet().unwrap(), [0x40, 2, 0, 1], "a late PUBACK");
     assert!(subscriber.message(TEST_TIMEOUT).is_some());
     assert_eq!(publisher.publish("flood", "again"), 0);

@@ -23,7 +23,7 @@ fn sigterm_notifies_clients_and_exits_cleanly() {
     node.send_sigterm();
     let goodbye = five.packet().expect("DISCONNECT");
     assert_eq!((goodbye[0], goodbye[2]), (0xe0, 0x8b), "{goodbye:x?}");
-    assert!(five.closes() && three.closes());
+    assert!(five.is_closed_by_peer() && three.is_closed_by_peer());
     assert_eq!(node.wait_for_exit(), Some(0));
     let log = node.log();
     assert!(

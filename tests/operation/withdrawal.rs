@@ -141,7 +141,7 @@ fn an_mqtt_connection_ends_when_its_password_is_replaced() {
         "users/anna",
         json!({ "password": "another long phrase 43", "roles": ["till"] }),
     );
-    assert!(anna.closes());
+    assert!(anna.is_closed_by_peer());
     ben.send(&[0xc0, 0]);
     assert_eq!(ben.packet(), Some(vec![0xd0, 0]));
 }

@@ -79,7 +79,7 @@ fn media(node: &Member) -> PathBuf {
 fn event_parts_merge_across_crashes_and_person_deletion_reaches_a_stopped_node() {
     let mut cluster = Cluster::start();
     let (owner, video) = (cluster.owner_of("cam"), ("content-type", "video/mp4"));
-    let others = cluster.others(owner);
+    let others = cluster.other_indices(owner);
     request_with_retry(cluster.node(owner), "PUT", "devices/cam", JSON, b"{}");
     let clip = |event: &str| format!("devices/cam/events/{event}/attachments/1080p%2F..");
     let start =

@@ -26,7 +26,7 @@ fn packets_before_connect_close_the_connection() {
     ] {
         let mut wire = RawMqtt::open(node.endpoints.mqtt);
         wire.send(&[first, 0]);
-        assert!(wire.closes(), "{first:#x}");
+        assert!(wire.is_closed_by_peer(), "{first:#x}");
     }
     neighbour.assert_connected();
 }
@@ -38,7 +38,7 @@ fn packets_only_a_server_sends_close_the_connection() {
     for first in [0x00, 0x10, 0x20, 0x90, 0xb0, 0xd0, 0xf0] {
         let mut wire = RawMqtt::connected(node.endpoints.mqtt, "rude", 60);
         wire.send(&[first, 2, 0, 1]);
-        assert!(wire.closes(), "{first:#x}");
+        assert!(wire.is_closed_by_peer(), "{first:#x}");
     }
     neighbour.assert_connected();
 }
@@ -51,7 +51,7 @@ fn an_unsupported_version_gets_a_connack_error() {
     let answer = wire.packet().expect("CONNACK");
     assert_eq!(answer.first(), Some(&0x20));
     assert!(matches!(answer.get(3), Some(0x01 | 0x84)), "{answer:?}");
-    assert!(wire.closes());
+    assert!(wire.is_closed_by_peer());
 }
 
 #[test]
@@ -59,10 +59,10 @@ fn an_oversized_packet_is_rejected_at_its_header() {
     let node = Node::start();
     let mut wire = RawMqtt::connected(node.endpoints.mqtt, "huge", 60);
     wire.send(&[0x30, 0xff, 0xff, 0xff, 0x7f]);
-    assert!(wire.closes());
+    assert!(wire.is_closed_by_peer());
     let mut wire = RawMqtt::open(node.endpoints.mqtt);
     wire.send(&[0x10, 0xff, 0xff, 0xff, 0x7f]);
-    assert!(wire.closes());
+    assert!(wire.is_closed_by_peer());
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_length_of_five_bytes_is_malformed() {
     let node = Node::start();
     let mut wire = RawMqtt::connected(node.endpoints.mqtt, "long", 60);
     wire.send(&[0x30, 0x80, 0x80, 0x80, 0x80, 0x01]);
-    assert!(wire.closes());
+    assert!(wire.is_closed_by_peer());
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn mqtt5_sends_a_reason_code_before_closing() {
     let answer = wire.packet().expect("DISCONNECT");
     assert_eq!(answer.first(), Some(&0xe0));
     assert!(matches!(answer.get(2), Some(0x81 | 0x82)), "{answer:?}");
-    assert!(wire.closes());
+    assert!(wire.is_closed_by_peer());
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_wildcard_in_a_topic_name_closes_the_connection() {
     let mut neighbour = Bystander::connect(&node);
     let mut wire = RawMqtt::connected(node.endpoints.mqtt, "wild", 60);
     wire.send(&framed(0x30, &[0, 3, b'a', b'/', b'+', b'x']));
-    assert!(wire.closes());
+    assert!(wire.is_closed_by_peer());
     neighbour.assert_connected();
 }
 
@@ -113,6 +113,6 @@ fn publishing_to_server_only_topics_is_rejected() {
         body.extend(topic.as_bytes());
         body.extend([0, 1]);
         wire.send(&framed(0x32, &body));
-        assert!(wire.closes(), "{topic}");
+        assert!(wire.is_closed_by_peer(), "{topic}");
     }
 }

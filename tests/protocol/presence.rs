@@ -81,7 +81,7 @@ fn each_connection_has_a_higher_epoch_and_the_older_one_is_closed() {
     let mut first = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
     let before = view(&node, "camera-1", "online")["epoch"].as_u64();
     let _second = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
-    assert!(first.closes());
+    assert!(first.is_closed_by_peer());
     let after = view(&node, "camera-1", "online")["epoch"].as_u64();
     assert!(before.is_some() && before < after, "{before:?} {after:?}");
 }

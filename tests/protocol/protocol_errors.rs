@@ -161,7 +161,7 @@ fn mqtt5_disconnects_with_a_reason_code_for_every_violation() {
             (Some(&0xe0), Some(code)),
             "{violation}: {response:?}"
         );
-        assert!(client.closes(), "{violation}");
+        assert!(client.is_closed_by_peer(), "{violation}");
     }
 }
 
@@ -217,7 +217,7 @@ fn connect_is_validated_before_authentication() {
                 .is_some_and(|reason_code| codes.contains(reason_code)),
             "{mistake}: {answer:?}"
         );
-        assert!(wire.closes(), "{mistake}");
+        assert!(wire.is_closed_by_peer(), "{mistake}");
     }
 }
 

@@ -75,7 +75,7 @@ fn messages_cross_the_bridge_once_in_both_directions_despite_crashes() {
     let (folder, [open, secure]) = (folder.path(), free_addresses().unwrap());
     let mut broker = mosquitto(folder, open, secure);
     let receiver = cluster.index_of(cluster.shards(0).unwrap()[0]["owner"].as_u64().unwrap());
-    let witness = cluster.others(receiver)[0];
+    let witness = cluster.other_indices(receiver)[0];
     let api = Api(cluster.node(witness).listener_address("http"));
     // Each topic is bridged in both directions, which could cause a loop.
     let spec = json!({
@@ -151,7 +151,7 @@ fn messages_cross_the_bridge_once_in_both_directions_despite_crashes() {
 
 /// The remote broker queues messages until another node takes over.
 fn another_node_receives(cluster: &mut Cluster, receiver: usize, open: SocketAddr) {
-    let witness = cluster.others(receiver)[0];
+    let witness = cluster.other_indices(receiver)[0];
     let api = Api(cluster.node(witness).listener_address("http"));
     let mut here = listener(cluster.node(witness).listener_address("mqtt"), "plant/kept");
     let gone = cluster.id(receiver);

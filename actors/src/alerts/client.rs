@@ -99,8 +99,11 @@ impl AlertStore {
         let (parts, missing) = inner.gather(request).await?;
 
         groups.tracked = Some(Arc::new(tracked.clone()));
-        for (part, named) in parts {
-            groups += GroupCounts { named, ..part };
+        for (part, reported_devices) in parts {
+            groups += GroupCounts {
+                named: reported_devices,
+                ..part
+            };
         }
         Ok((groups, missing.len()))
     }

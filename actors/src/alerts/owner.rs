@@ -117,7 +117,7 @@ fn survey_shard(
 ) -> Result<(), Refused> {
     let term = shard.term()?;
     let now = shard.common.clock.shared();
-    let listened = now.since(shard.owned_since());
+    let observed_for = now.since(shard.owned_since());
     let tracked = groups.tracked.clone();
 
     let evaluate_metric = |device: &DeviceId, was_online| {
@@ -134,14 +134,17 @@ fn survey_shard(
                 // including a device whose value the previous owner had.
                 let is_tracked = !is_new
                     && tracked.as_ref().map_or_else(
-                        || latest.is_some() || (was_online && listened < probe.concern.window()),
+                        || {
+                            latest.is_some()
+                                || (was_online && observed_for < probe.concern.window())
+                        },
                         |ids| ids.contains(device.as_str()),
                     );
 
                 probe.concern.evaluate_latest(
                     latest,
                     MetricContext {
-                        observed_for: listened,
+                        observed_for,
                         is_tracked,
                         was_online,
                     },
@@ -156,7 +159,7 @@ fn survey_shard(
             .read()
             .evaluate_probe(probe, group_by, now, &evaluate_metric, groups);
 
-    let mut count = |device: &DeviceId, record: &DeviceRecord, flapping| {
+    let mut count_device = |device: &DeviceId, record: &DeviceRecord, flapping| {
         let queryable = QueryableDevice {
             id: device.as_str(),
             record,
@@ -172,18 +175,18 @@ fn survey_shard(
     };
     for device in undecided {
         if let Some(view) = query::read_device(shard, device.clone())? {
-            count(&device, &view.record, view.flapping);
+            count_device(&device, &view.record, view.flapping);
         }
     }
 
     if probe.concern.metric().is_some() {
         // A gateway can publish for an unregistered device.
-        let blank = DeviceRecord::new(Kind::Device, now);
+        let blank_record = DeviceRecord::new(Kind::Device, now);
         for device in unregistered(shard, tracked.as_deref())
             .iter()
             .filter(|device| !shard.has_device(device))
         {
-            count(device, &blank, false);
+            count_device(device, &blank_record, false);
         }
     }
 

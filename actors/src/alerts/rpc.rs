@@ -181,7 +181,7 @@ impl Rpc for TrackDevices {
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let groups = GroupCounts::tracking(self.tracked.into());
         let mut groups = owner::survey(fleet, &self.shards, self.probe, groups).await?;
-        let named = std::mem::take(&mut groups.named);
-        Ok((groups, named))
+        let reported_devices = std::mem::take(&mut groups.named);
+        Ok((groups, reported_devices))
     }
 }

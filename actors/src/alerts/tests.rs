@@ -44,7 +44,7 @@ fn listing() -> AlertListQuery {
 fn alerts() -> Alerts {
     let mut rules = Catalog::default().alert_rules();
     let rule = rules.get_mut(&name("region-offline")).expect("built in");
-    (rule.hold, rule.description) = (Duration::ZERO, None);
+    (rule.pending_period, rule.description) = (Duration::ZERO, None);
     let resource = Resource {
         spec: r#"{"type":"mqtt","topic":"t","group_wait":"0s"}"#.to_owned(),
         revision: 3,

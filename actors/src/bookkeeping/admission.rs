@@ -33,15 +33,15 @@ impl PermitPool {
 
     /// Whether only the last quarter of the permits is free.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.taken() >= self.max - self.max / 4
+        self.permits_in_use() >= self.max - self.max / 4
     }
 
     /// Permits available to background work, which must not crowd out clients.
-    pub(crate) fn spare(&self) -> usize {
-        (self.max / 4).saturating_sub(self.taken())
+    pub(crate) fn spare_permits(&self) -> usize {
+        (self.max / 4).saturating_sub(self.permits_in_use())
     }
 
-    pub(crate) fn taken(&self) -> usize {
+    pub(crate) fn permits_in_use(&self) -> usize {
         self.in_use.load(Ordering::Acquire)
     }
 }
@@ -68,16 +68,16 @@ mod tests {
         assert!(places.try_acquire().is_none());
         drop(first);
         assert!(places.try_acquire().is_some());
-        assert_eq!(places.taken(), 1);
+        assert_eq!(places.permits_in_use(), 1);
     }
 
     #[test]
     fn background_work_gets_only_spare_permits() {
         let places = PermitPool::new(8);
-        assert_eq!(places.spare(), 2);
+        assert_eq!(places.spare_permits(), 2);
         let taken: Vec<_> = (0..3).map(|_| places.try_acquire()).collect();
-        assert_eq!(places.spare(), 0);
+        assert_eq!(places.spare_permits(), 0);
         drop(taken);
-        assert_eq!(places.spare(), 2);
+        assert_eq!(places.spare_permits(), 2);
     }
 }

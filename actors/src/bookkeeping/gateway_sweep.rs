@@ -125,7 +125,7 @@ impl GatewaySweep {
 /// The open sweeps of a shard.
 #[derive(Default)]
 pub(crate) struct GatewaySweeps {
-    open: Mutex<Vec<Arc<GatewaySweep>>>,
+    open_sweeps: Mutex<Vec<Arc<GatewaySweep>>>,
     /// Lets a connect skip the lock if no sweep is open.
     has_open: AtomicBool,
     /// Gateways that may have clients here, and whether they are known to be gone.
@@ -136,7 +136,7 @@ impl GatewaySweeps {
     /// Cancels all sweeps, including the checks that still wait in a mailbox. No confirmation could
     /// reach those checks, so they would mark connected clients as lost.
     pub(crate) fn clear(&self) {
-        for sweep in self.open.lock().drain(..) {
+        for sweep in self.open_sweeps.lock().drain(..) {
             sweep.state.lock().is_confirmed = true;
         }
         self.gateways.lock().clear();
@@ -169,7 +169,7 @@ impl GatewaySweeps {
 
     pub(crate) fn confirm(&self, incarnation: Incarnation, client: &ClientId) {
         for sweep in self
-            .open
+            .open_sweeps
             .lock()
             .iter()
             .filter(|sweep| sweep.incarnation == incarnation)
@@ -181,7 +181,7 @@ impl GatewaySweeps {
     /// Confirms all clients of a gateway.
     pub(crate) fn confirm_all(&self, incarnation: Incarnation) {
         for sweep in self
-            .open
+            .open_sweeps
             .lock()
             .iter()
             .filter(|sweep| sweep.incarnation == incarnation)
@@ -196,8 +196,8 @@ impl GatewaySweeps {
 
     /// Opens a sweep with a deadline, or returns the one that is already open.
     pub(crate) fn open(&self, incarnation: Incarnation, deadline: Tick) -> Arc<GatewaySweep> {
-        let mut open = self.open.lock();
-        let existing = open
+        let mut open_sweeps = self.open_sweeps.lock();
+        let existing = open_sweeps
             .iter()
             .find(|sweep| sweep.incarnation == incarnation && !sweep.state.lock().is_closing);
         if let Some(sweep) = existing {
@@ -208,7 +208,7 @@ impl GatewaySweeps {
             deadline: Some(deadline),
             ..State::default()
         };
-        self.add(&mut open, incarnation, state)
+        self.add(&mut open_sweeps, incarnation, state)
     }
 
     /// Starts a sweep of a lost gateway. Confirmations in other open sweeps do not count.
@@ -217,25 +217,25 @@ impl GatewaySweeps {
             is_closing: true,
             ..State::default()
         };
-        self.add(&mut self.open.lock(), incarnation, state);
+        self.add(&mut self.open_sweeps.lock(), incarnation, state);
     }
 
     fn add(
         &self,
-        open: &mut Vec<Arc<GatewaySweep>>,
+        open_sweeps: &mut Vec<Arc<GatewaySweep>>,
         incarnation: Incarnation,
         state: State,
     ) -> Arc<GatewaySweep> {
         let state = Mutex::new(state);
         let sweep = Arc::new(GatewaySweep { incarnation, state });
-        open.push(Arc::clone(&sweep));
+        open_sweeps.push(Arc::clone(&sweep));
         self.has_open.store(true, Ordering::Release);
         sweep
     }
 
     /// Extends the deadline of all sweeps.
     pub(crate) fn prolong_all(&self, deadline: Tick) {
-        self.open
+        self.open_sweeps
             .lock()
             .iter()
             .for_each(|sweep| sweep.prolong(deadline));
@@ -243,11 +243,11 @@ impl GatewaySweeps {
 
     /// Extends the deadline of sweeps whose gateway is connected.
     pub(crate) fn prolong_linked(&self, nodes: &dyn Nodes, deadline: Tick) {
-        let open = self.open.lock();
-        let linked = open
+        let open_sweeps = self.open_sweeps.lock();
+        let linked_sweeps = open_sweeps
             .iter()
             .filter(|sweep| is_linked(sweep.incarnation, nodes));
-        linked.for_each(|sweep| sweep.prolong(deadline));
+        linked_sweeps.for_each(|sweep| sweep.prolong(deadline));
     }
 
     /// Starts a gateway's reconciliation round.
@@ -264,8 +264,8 @@ impl GatewaySweeps {
 
     /// Finds the sweep of a reconciliation round.
     pub(crate) fn find(&self, incarnation: Incarnation, round: u64) -> Option<Arc<GatewaySweep>> {
-        let open = self.open.lock();
-        let matching = open.iter().find(|sweep| {
+        let open_sweeps = self.open_sweeps.lock();
+        let matching = open_sweeps.iter().find(|sweep| {
             let state = sweep.state.lock();
             sweep.incarnation == incarnation && state.round == Some(round) && !state.is_closing
         });
@@ -277,7 +277,7 @@ impl GatewaySweeps {
     }
 
     fn is_open(&self, incarnation: Incarnation) -> bool {
-        self.open
+        self.open_sweeps
             .lock()
             .iter()
             .any(|sweep| sweep.incarnation == incarnation)
@@ -286,7 +286,7 @@ impl GatewaySweeps {
     /// Returns the lost gateways that have not been swept yet.
     pub(crate) fn newly_gone(&self, nodes: &dyn Nodes) -> Vec<Incarnation> {
         let mut gateways = self.gateways.lock();
-        let mut gone = Vec::new();
+        let mut gone_gateways = Vec::new();
         for (incarnation, is_gone) in gateways.iter_mut() {
             let is_due = match check_liveness(*incarnation, nodes) {
                 Liveness::Alive => {
@@ -300,18 +300,19 @@ impl GatewaySweeps {
 
             if is_due && incarnation.is_known() && !*is_gone {
                 *is_gone = true;
-                gone.push(*incarnation);
+                gone_gateways.push(*incarnation);
             }
         }
-        gone
+        gone_gateways
     }
 
     pub(crate) fn due(&self, now: Tick) -> Vec<Arc<GatewaySweep>> {
         if !self.has_open.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let open = self.open.lock();
-        open.iter()
+        let open_sweeps = self.open_sweeps.lock();
+        open_sweeps
+            .iter()
             .filter(|sweep| sweep.is_due(now))
             .map(Arc::clone)
             .collect()
@@ -319,15 +320,16 @@ impl GatewaySweeps {
 
     /// Removes a finished sweep once no actor references it.
     pub(crate) fn end(&self, sweep: &Arc<GatewaySweep>) {
-        let mut open = self.open.lock();
+        let mut open_sweeps = self.open_sweeps.lock();
         // The caller and the list hold two references.
         if Arc::strong_count(sweep) > 2 || !sweep.state.lock().retries.is_empty() {
             return;
         }
 
-        open.retain(|other| !Arc::ptr_eq(other, sweep));
-        self.has_open.store(!open.is_empty(), Ordering::Release);
-        drop(open);
+        open_sweeps.retain(|other| !Arc::ptr_eq(other, sweep));
+        self.has_open
+            .store(!open_sweeps.is_empty(), Ordering::Release);
+        drop(open_sweeps);
 
         let unconfirmed_count = sweep.state.lock().unconfirmed_count;
         if unconfirmed_count > 0 {

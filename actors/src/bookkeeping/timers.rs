@@ -95,12 +95,12 @@ impl Alarms {
 
     pub(crate) fn set(&mut self, device: ClientId, due_at: Tick, alarm: Alarm) {
         let key = (device, alarm.subject());
-        let fresh = Pending {
+        let new_entry = Pending {
             due_at,
             alarm,
             timer: TimerEntry::default(),
         };
-        let pending = self.pending.entry(key.clone()).or_insert(fresh);
+        let pending = self.pending.entry(key.clone()).or_insert(new_entry);
         pending.due_at = due_at;
         pending.alarm = alarm;
         pending.timer.arm(&mut self.wheel, key, due_at);

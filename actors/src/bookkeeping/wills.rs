@@ -38,7 +38,7 @@ struct Known {
     unconfirmed: VecDeque<WillId>,
 }
 
-/// A will being published. Dropping it before [`Publication::done`] means that it was not
+/// A will being published. Dropping it before [`Publication::mark_published`] means that it was not
 /// published.
 pub(crate) struct Publication {
     wills: Wills,
@@ -125,7 +125,7 @@ impl Publication {
     }
 
     /// Marks the will as delivered to, or queued for, every subscriber.
-    pub(crate) fn done(self) {
+    pub(crate) fn mark_published(self) {
         self.sender.send_replace(true);
     }
 }

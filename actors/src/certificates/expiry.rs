@@ -75,10 +75,10 @@ impl FleetRouter {
         }
 
         for window in ExpiryWindow::ALL {
-            let sooner = scans
+            let counts_in_window = scans
                 .values()
                 .flat_map(|(_, expiring)| expiring.range(window..));
-            let count: f64 = sooner.map(|(_, count)| f64::from(*count)).sum();
+            let count: f64 = counts_in_window.map(|(_, count)| f64::from(*count)).sum();
             gauge!(CERTIFICATES_EXPIRING, "within" => window.label()).set(count);
         }
         result

@@ -248,14 +248,14 @@ impl Delivery {
             ..
         } = self.update(|_| ())?;
         progress.in_flight.retain(|batch| !(batch.is_done)());
-        let starts = progress.in_flight.iter().map(|batch| batch.offset);
-        let finished = starts.fold(dispatched, u64::min);
-        checkpoint.finished = checkpoint.finished.max(finished);
+        let in_flight_offsets = progress.in_flight.iter().map(|batch| batch.offset);
+        let finished_offset = in_flight_offsets.fold(dispatched, u64::min);
+        checkpoint.finished = checkpoint.finished.max(finished_offset);
 
         let offset = progress
             .repeat
             .as_ref()
-            .map_or(finished, |repeat| repeat.offset.min(finished));
+            .map_or(finished_offset, |repeat| repeat.offset.min(finished_offset));
         while checkpoint.confirmed < offset {
             let spooled = progress.spooled.get_or_insert_with(|| Waiting {
                 offset,

@@ -149,15 +149,15 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
     }
 
     let reader = Arc::clone(&shard);
-    let cut = spawn_blocking(move || Cut::find(&reader, term, bytes_max)).await;
-    let cut = cut.map_err(|_cancelled| Refused::Stopping)??;
-    if cut.by_size + cut.by_age > 0 {
-        cut.commit(&shard, term).await?;
+    let truncation = spawn_blocking(move || Cut::find(&reader, term, bytes_max)).await;
+    let truncation = truncation.map_err(|_cancelled| Refused::Stopping)??;
+    if truncation.by_size + truncation.by_age > 0 {
+        truncation.commit(&shard, term).await?;
     }
 
-    shard.tail(term)?.oldest_at = cut.oldest_at.unwrap_or(now);
+    shard.tail(term)?.oldest_at = truncation.oldest_at.unwrap_or(now);
     erased::expire_markers(&shard).await?;
-    Ok(cut.is_partial)
+    Ok(truncation.is_partial)
 }
 
 impl Common {
@@ -217,13 +217,13 @@ impl Cut {
         let readers: Vec<_> = tail.backlogs.keys().cloned().collect();
         drop(tail);
 
-        let mut cut = Self {
+        let mut truncation = Self {
             end: rows::get(shard.rows(), rows::TRIMMED)?.unwrap_or(0),
             ..Self::default()
         };
-        let mut scanner = Scanner::new(shard.rows(), cut.end);
+        let mut scanner = Scanner::new(shard.rows(), truncation.end);
         while let Some((end, bytes)) = scanner.next_encoded()? {
-            let is_excess = cut.end < excess_end;
+            let is_excess = truncation.end < excess_end;
 
             // Without a backlog, neither the age nor the messages of an excess record matter.
             let record = if is_excess && readers.is_empty() {
@@ -234,18 +234,18 @@ impl Cut {
             let written_at = record.as_ref().map(|record| record.at).unwrap_or_default();
             let is_old = end <= confirmed_end
                 && now.since(written_at) >= shard.common.config.changes.retention;
-            cut.is_partial = scanner
+            truncation.is_partial = scanner
                 .row_ends
                 .get(ROWS_MAX)
-                .is_some_and(|last| *last <= cut.end);
-            if cut.is_partial || !(is_excess || is_old) {
-                cut.oldest_at = Some(written_at);
+                .is_some_and(|last| *last <= truncation.end);
+            if truncation.is_partial || !(is_excess || is_old) {
+                truncation.oldest_at = Some(written_at);
                 break;
             }
 
-            cut.end = end;
-            cut.by_size += u64::from(is_excess);
-            cut.by_age += u64::from(!is_excess);
+            truncation.end = end;
+            truncation.by_size += u64::from(is_excess);
+            truncation.by_age += u64::from(!is_excess);
 
             let consumers = match record {
                 Some(record) => record
@@ -257,13 +257,13 @@ impl Cut {
                 None => readers.clone(),
             };
             for consumer in consumers {
-                cut.messages.entry(consumer).or_default().push(end);
+                truncation.messages.entry(consumer).or_default().push(end);
             }
         }
 
-        cut.row_ends = scanner.row_ends;
-        cut.row_ends.retain(|end| *end <= cut.end);
-        Ok(cut)
+        truncation.row_ends = scanner.row_ends;
+        truncation.row_ends.retain(|end| *end <= truncation.end);
+        Ok(truncation)
     }
 
     async fn commit(&self, shard: &Shard, term: Term) -> Result<(), Refused> {
@@ -286,10 +286,13 @@ impl Cut {
         let mut tail = shard.tail(term)?;
         tail.trimmed = tail.trimmed.max(self.end);
 
-        for (consumer, ends) in &self.messages {
+        for (consumer, end_offsets) in &self.messages {
             if let Some(backlog) = tail.backlogs.get(consumer.reader()) {
-                let lost = ends.iter().filter(|end| **end > backlog.dispatched).count();
-                losses.push((consumer, lost as u64));
+                let lost_count = end_offsets
+                    .iter()
+                    .filter(|end| **end > backlog.dispatched)
+                    .count();
+                losses.push((consumer, lost_count as u64));
             }
         }
         for backlog in tail.backlogs.values_mut() {
@@ -297,8 +300,8 @@ impl Cut {
         }
         drop(tail);
 
-        for (consumer, lost) in losses {
-            shard.common.record_log_loss(consumer, lost);
+        for (consumer, lost_count) in losses {
+            shard.common.record_log_loss(consumer, lost_count);
         }
         Ok(())
     }

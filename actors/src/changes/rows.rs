@@ -76,19 +76,19 @@ pub(super) fn consumers(rows: Rows<'_>) -> Result<Vec<(Consumer, Checkpoint)>, R
 
 /// Finds the end of the log by bisection, because the store cannot scan backward.
 pub(super) fn find_end(rows: Rows<'_>, trimmed: u64) -> Result<u64, Refused> {
-    let first_after = |offset| {
+    let find_end_after = |offset| {
         let after = change_log::key(offset);
         let pairs = rows.scan(Table::Change, change_log::PREFIX, Some(&after), 1)?;
         Ok::<_, Refused>(pairs.first().and_then(|(key, _)| change_log::end_of(key)))
     };
-    let Some(mut end) = first_after(trimmed)? else {
+    let Some(mut end) = find_end_after(trimmed)? else {
         return Ok(trimmed);
     };
 
     let mut step = 1 << 28;
     while step > 0 {
-        match first_after(end + step - 1)? {
-            Some(later) => end = later,
+        match find_end_after(end + step - 1)? {
+            Some(later_end) => end = later_end,
             None => step /= 2,
         }
     }

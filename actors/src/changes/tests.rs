@@ -239,11 +239,11 @@ async fn rejected_writes_leave_no_record_and_use_no_retention() {
     let world = one_shard(1_000).await;
     let cursor = now(&world).await;
     report(&world, "d", 1).await;
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     for _ in 0..50 {
         world.update("d", REPORT).await.unwrap_err();
     }
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     report(&world, "d", 1).await;
 
     retention::run(world.router.local()).await.unwrap();

@@ -271,7 +271,7 @@ impl Distributor {
         };
 
         let shadow_kind = ShadowKind::Named(name.clone());
-        let link = shard.sites.party(record.attributes.site.as_deref());
+        let link = shard.sites.linked_site(record.attributes.site.as_deref());
         if link
             .as_ref()
             .is_some_and(|link| link.end == SyncSide::Cloud)

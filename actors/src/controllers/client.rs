@@ -254,14 +254,14 @@ struct ShardCursor {
 impl GroupScan {
     /// Returns the next group, or `None` at the end.
     pub async fn advance(&mut self) -> Result<Option<Group>, Refused> {
-        let empty = self
+        let empty_cursors = self
             .cursors
             .iter_mut()
             .filter(|cursor| cursor.groups.is_empty() && !cursor.is_exhausted);
-        let fills: Vec<_> = empty
+        let fill_futures: Vec<_> = empty_cursors
             .map(|cursor| cursor.fill(&self.store, self.table))
             .collect();
-        try_join_all(fills).await?;
+        try_join_all(fill_futures).await?;
         let cursors = self
             .cursors
             .iter_mut()

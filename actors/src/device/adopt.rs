@@ -75,7 +75,7 @@ pub(crate) fn record(
                 // The executor starts after the recovery, and must then resend what this device missed.
                 shard.executions.record(slot.id(), activity);
             } else {
-                shard.executions.notice(slot.id(), activity);
+                shard.executions.record_if_watching(slot.id(), activity);
             }
         },
         RecordChange::Remove => {
@@ -91,7 +91,9 @@ pub(crate) fn record(
             }
 
             shard.untrack(slot);
-            shard.executions.notice(slot.id(), Activity::Record);
+            shard
+                .executions
+                .record_if_watching(slot.id(), Activity::Record);
             if before.is_some() {
                 events.push(FleetEventKind::Deleted);
             }
@@ -151,9 +153,9 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
 
 /// Returns `true` if the device is new or was edited, so another configuration may apply.
 fn is_new_or_edited(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
-    let differs =
+    let is_edited =
         |before: &DeviceRecord| before.kind != next.kind || before.revision != next.revision;
-    next.kind == Kind::Device && before.is_none_or(differs)
+    next.kind == Kind::Device && before.is_none_or(is_edited)
 }
 
 /// Classifies a record change for the executor.
@@ -201,7 +203,9 @@ pub(crate) fn shadow(
     {
         shard.common.configurations.changed(slot.id());
     }
-    shard.executions.notice(slot.id(), Activity::Shadow);
+    shard
+        .executions
+        .record_if_watching(slot.id(), Activity::Shadow);
 
     Some(FleetEventKind::Shadow {
         name: kind.name().map(str::to_owned),

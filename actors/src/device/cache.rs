@@ -22,7 +22,7 @@ pub(crate) struct DeviceCache {
     pub(super) record: Loaded,
     pub(super) shadows: BTreeMap<ShadowKind, Shadow>,
     /// `None` until a request creates a named shadow.
-    pub(super) named: Option<NamedShadows>,
+    pub(super) named_shadows: Option<NamedShadows>,
     /// A shadow whose history waits for no report. A value that oscillates around its desired value
     /// then causes no reads.
     pub(super) settled_history: Option<ShadowKind>,
@@ -39,7 +39,7 @@ pub(super) enum Loaded {
 impl DeviceCache {
     /// Returns `true` if sleeping would mean reloading a document.
     pub(crate) fn is_hot(&self) -> bool {
-        !self.shadows.is_empty() || self.named.is_some()
+        !self.shadows.is_empty() || self.named_shadows.is_some()
     }
 
     /// Clears the cache if the term has changed.

@@ -44,13 +44,13 @@ impl CommandContext<'_> {
         resolve_unknown: bool,
     ) -> Result<Option<Append>, Refused> {
         let mut reversed = writes.iter().rev();
-        let witness = reversed
+        let probe_write = reversed
             .find(|write| write.operation != Operation::DeletePrefix)
             .cloned();
         let (receipt, append) = self.shard.propose_logged(self.term, writes, records)?;
 
         let outcome = self
-            .await_commit(receipt, witness.filter(|_| resolve_unknown))
+            .await_commit(receipt, probe_write.filter(|_| resolve_unknown))
             .await;
         let may_be_committed = matches!(
             outcome,
@@ -62,13 +62,17 @@ impl CommandContext<'_> {
         outcome.map(|()| append)
     }
 
-    async fn await_commit(&self, receipt: Receipt, witness: Option<Write>) -> Result<(), Refused> {
+    async fn await_commit(
+        &self,
+        receipt: Receipt,
+        probe_write: Option<Write>,
+    ) -> Result<(), Refused> {
         let outcome = receipt.await;
         if outcome == Err(ProposeError::Unknown) {
             self.slot.set_in_doubt(true);
-            if let Some(witness) = witness {
+            if let Some(probe_write) = probe_write {
                 self.responder.respond(Err(Refused::Unknown));
-                return self.resolve_outcome(&witness).await;
+                return self.resolve_outcome(&probe_write).await;
             }
         }
         Ok(outcome?)
@@ -76,7 +80,7 @@ impl CommandContext<'_> {
 
     /// Waits until the change is known to be committed or lost. If the shard moves first, the next
     /// owner takes over.
-    async fn resolve_outcome(&self, witness: &Write) -> Result<(), Refused> {
+    async fn resolve_outcome(&self, probe_write: &Write) -> Result<(), Refused> {
         let guard = self.shard.in_doubt.wait(self.slot.id());
         for attempt in 0.. {
             tokio::time::sleep(SETTLE_BACKOFF.delay(attempt, 0)).await;
@@ -90,8 +94,8 @@ impl CommandContext<'_> {
         }
         drop(guard);
 
-        let stored = self.shard.rows().get(witness.table, &witness.key)?;
-        let is_committed = match &witness.operation {
+        let stored = self.shard.rows().get(probe_write.table, &probe_write.key)?;
+        let is_committed = match &probe_write.operation {
             Operation::Put(value) => stored.as_ref() == Some(value),
             Operation::Delete | Operation::DeletePrefix => stored.is_none(),
         };

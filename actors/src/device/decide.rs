@@ -502,8 +502,8 @@ impl CommandContext<'_> {
 
         if let Some((kind, shadow)) = shadow {
             events.extend(adopt::shadow(self.shard, self.slot, &kind, &shadow));
-            if let Some(named) = &mut cache.named {
-                named.update(&kind, &shadow);
+            if let Some(named_shadows) = &mut cache.named_shadows {
+                named_shadows.update(&kind, &shadow);
             }
             if shadow.version() > 0 {
                 cache.keep_shadow(kind, shadow, self.shard.common.config.cached_shadows_max);

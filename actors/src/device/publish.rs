@@ -65,7 +65,7 @@ impl PendingPublishes {
         let delivery = common.outbox.publish_will(epoch, Arc::new(message));
         let mut delivery: BoxFuture<'static, _> = Box::pin(async move {
             delivery.await;
-            publication.done();
+            publication.mark_published();
             crash::point("will.published");
             Some(epoch)
         });

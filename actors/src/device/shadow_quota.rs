@@ -50,8 +50,9 @@ impl CommandContext<'_> {
     ) -> Result<Option<Reply>, Refused> {
         let common = &self.shard.common;
         let kind = &request.shadow;
-        let creates = request.verb == Verb::Update && kind.name().is_some() && !current.exists();
-        if !creates || common.config.rules.configuration.is_config_shadow(kind) {
+        let is_new_named_shadow =
+            request.verb == Verb::Update && kind.name().is_some() && !current.exists();
+        if !is_new_named_shadow || common.config.rules.configuration.is_config_shadow(kind) {
             return Ok(None);
         }
 
@@ -64,11 +65,11 @@ impl CommandContext<'_> {
         } else {
             common.config.named_shadows_max
         };
-        let named = match &mut cache.named {
-            Some(named) => named,
+        let named_shadows = match &mut cache.named_shadows {
+            Some(named_shadows) => named_shadows,
             unread @ None => unread.insert(self.read_named(raised_max)?),
         };
-        let has_room = named.has_room_for(kind, max);
+        let has_room = named_shadows.has_room_for(kind, max);
         let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
             return Ok(None);
         };
@@ -98,16 +99,16 @@ impl CommandContext<'_> {
         let rows = self.shard.rows();
         let prefix = records::prefix(self.slot.id());
         // The key of the classic shadow is the prefix itself.
-        let mut named = NamedShadows::default();
+        let mut named_shadows = NamedShadows::default();
         let mut after = prefix.clone();
 
-        while named.0.len() < max.saturating_mul(ROWS_PER_SHADOW) {
+        while named_shadows.0.len() < max.saturating_mul(ROWS_PER_SHADOW) {
             let page = rows.scan(Table::Shadow, &prefix, Some(&after), PAGE)?;
             let is_last = page.len() < PAGE;
             for (key, value) in page {
                 if let Some((_, kind)) = records::parse_shadow_key(&key) {
                     let exists = rows.decode_shadow(&value)?.document.is_some();
-                    named.0.insert(kind, exists);
+                    named_shadows.0.insert(kind, exists);
                 }
                 after = key;
             }
@@ -115,6 +116,6 @@ impl CommandContext<'_> {
                 break;
             }
         }
-        Ok(named)
+        Ok(named_shadows)
     }
 }

@@ -112,7 +112,7 @@ impl CommandContext<'_> {
     }
 
     /// The local content of an item.
-    fn held(
+    fn locate_item(
         &self,
         item: &SyncItem,
         side: SyncSide,
@@ -162,7 +162,7 @@ impl CommandContext<'_> {
                 (SyncItem::Presence(_), false) => changes.forget(&item),
                 (_, false) => {},
                 (_, true) => {
-                    if let ItemLocation::Here(content) = self.held(&item, link.end, cache)? {
+                    if let ItemLocation::Here(content) = self.locate_item(&item, link.end, cache)? {
                         changes.observe(&item, content.as_ref())?;
                     }
                 },
@@ -279,7 +279,7 @@ impl CommandContext<'_> {
                 if let Some(revoked) = self.late_revocation(device, link, &incoming)? {
                     return Ok(SiteResponse::Received((Verdict::Settled, Some(revoked))));
                 }
-                self.store(self.refusal(device, link, &incoming, cache)?)
+                self.store(self.rejection_writes(device, link, &incoming, cache)?)
                     .await?;
             }
             Verdict::Settled
@@ -321,7 +321,7 @@ impl CommandContext<'_> {
     ) -> Result<Option<Content>, Refused> {
         let item = &incoming.item;
         let now = self.now();
-        let local = self.held(item, link.end, cache)?;
+        let local = self.locate_item(item, link.end, cache)?;
         let mut changes = SiteWrites::new(self.shard.rows(), link, now);
         let mut stored = changes.load(item)?;
         if let ItemLocation::Here(content) = &local {

@@ -27,10 +27,10 @@ pub(super) async fn record(
     let shard = fleet.erasure_shard()?;
     let mut guard = shard.erasures.lock(shard).await?;
     fleet.load_erasure_rows()?;
-    let earlier = fleet.erasures().read().latest(device.as_str()).cloned();
-    let cutoff = earlier
+    let previous = fleet.erasures().read().latest(device.as_str()).cloned();
+    let cutoff = previous
         .as_ref()
-        .map_or(cutoff, |earlier| earlier.cutoff.max(cutoff));
+        .map_or(cutoff, |previous| previous.cutoff.max(cutoff));
 
     let mut progress = read_progress(shard.rows())?;
     // Numbers derive from the clock, so that a repair of the shard does not reuse them.
@@ -44,8 +44,8 @@ pub(super) async fn record(
     let row = codec::encode(FORMAT, &erasure).map_err(|_too_large| Refused::TooLarge)?;
     let entry = Write::put(Table::Erasure, entry_key(erasure.number), row);
     let mut writes = vec![entry, put_progress(progress)?];
-    if let Some(earlier) = earlier.filter(|earlier| earlier.number != erasure.number) {
-        writes.push(Write::delete(Table::Erasure, entry_key(earlier.number)));
+    if let Some(previous) = previous.filter(|previous| previous.number != erasure.number) {
+        writes.push(Write::delete(Table::Erasure, entry_key(previous.number)));
     }
     guard.commit(writes).await?;
     Ok(erasure)

@@ -40,7 +40,7 @@ pub(super) async fn handle_shard_request(
             writer.await?.erase(numbers).await?;
             EventResponse::Done(())
         },
-        EventOperation::Held(files) => EventResponse::Held(writer.await?.held(files)?),
+        EventOperation::Held(files) => EventResponse::Held(writer.await?.referenced_files(files)?),
         EventOperation::Collected(files) => {
             writer.await?.collected(files).await?;
             EventResponse::Done(())

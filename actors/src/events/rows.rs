@@ -73,7 +73,7 @@ pub(super) fn file_in(key: &[u8]) -> Result<FileId, Refused> {
     file.ok_or(Refused::Unreadable)
 }
 
-pub(crate) fn held(file: FileId) -> Vec<u8> {
+pub(crate) fn file_reference_key(file: FileId) -> Vec<u8> {
     [&[HELD][..], &file.to_bytes()].concat()
 }
 
@@ -287,7 +287,7 @@ impl<'a> Batch<'a> {
 
         let [old, new] = [before, after].map(|event| event.map(Event::files).unwrap_or_default());
         for file in old.difference(&new) {
-            self.delete(Table::Media, held(file.id));
+            self.delete(Table::Media, file_reference_key(file.id));
             self.set(Table::Media, garbage(*file), Some(Vec::new()));
         }
 
@@ -300,7 +300,7 @@ impl<'a> Batch<'a> {
 
         let Some(event) = after else { return Ok(()) };
         for file in new.difference(&old) {
-            self.put(Table::Media, held(file.id), &event.number)?;
+            self.put(Table::Media, file_reference_key(file.id), &event.number)?;
         }
         self.put(Table::Event, numbered(EVENT, event.number), event)?;
         self.put(

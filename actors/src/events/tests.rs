@@ -135,7 +135,10 @@ async fn a_part_waits_for_the_commit_of_a_canceled_request() {
             .is_none()
     );
     let release = async {
-        eventually("the second write is queued", || world.ledger.held() == 2).await;
+        eventually("the second write is queued", || {
+            world.ledger.held_proposal_count() == 2
+        })
+        .await;
         world.ledger.release();
     };
     let upload = vec![picture("e", world.clock.shared(), 1)];

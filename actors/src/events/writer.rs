@@ -102,7 +102,7 @@ impl<'a> Writer<'a> {
         for outcome in &outcomes {
             counter!(DEVICE_EVENTS, "outcome" => label(*outcome)).increment(1);
         }
-        let referenced = self.held(files)?;
+        let referenced = self.referenced_files(files)?;
         Ok(Some(Written {
             outcomes,
             held: referenced,
@@ -191,8 +191,9 @@ impl<'a> Writer<'a> {
 
             let after = replacement.apply(before.clone());
             let usage = self.batch.usage(&before.device)?;
-            let fits = |usage: Usage| usage.check_quotas(Some(&before), &after, limits).is_ok();
-            if after != before && usage.is_none_or(fits) {
+            let is_within_quota =
+                |usage: Usage| usage.check_quotas(Some(&before), &after, limits).is_ok();
+            if after != before && usage.is_none_or(is_within_quota) {
                 self.batch.replace(Some(&before), Some(&after))?;
                 self.commit_if_full().await?;
             }
@@ -200,7 +201,7 @@ impl<'a> Writer<'a> {
 
         self.commit().await?;
         files.dedup();
-        self.held(files)
+        self.referenced_files(files)
     }
 
     /// Deletes events on request, with tombstones for those about a person.
@@ -240,10 +241,13 @@ impl<'a> Writer<'a> {
         self.commit().await.map(|()| false)
     }
 
-    pub(super) fn held(&self, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
+    pub(super) fn referenced_files(&self, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
         let mut referenced = Vec::new();
         for file in files {
-            if self.batch.has(Table::Media, rows::held(file))? {
+            if self
+                .batch
+                .has(Table::Media, rows::file_reference_key(file))?
+            {
                 referenced.push(file);
             }
         }

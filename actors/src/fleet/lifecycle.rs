@@ -82,10 +82,11 @@ impl Running {
         timer_task.stop().await;
 
         let deadline = tokio::time::Instant::now() + timeout;
-        while fleet.common.in_flight.taken() > 0 && tokio::time::Instant::now() < deadline {
+        while fleet.common.in_flight.permits_in_use() > 0 && tokio::time::Instant::now() < deadline
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let in_flight = fleet.common.in_flight.taken();
+        let in_flight = fleet.common.in_flight.permits_in_use();
         if in_flight > 0 {
             warn!(commands = in_flight, "stopping with commands in flight");
         }

@@ -54,7 +54,7 @@ impl TransientState {
 /// The clients of a shard.
 #[derive(Default)]
 struct Clients {
-    open: HashMap<ClientId, (SessionEpoch, Arc<LastActivity>)>,
+    connections: HashMap<ClientId, (SessionEpoch, Arc<LastActivity>)>,
     /// Clients with transient state. There are few at any time.
     transient: HashMap<ClientId, TransientState>,
     /// Unrecorded disconnects. After a mass disconnect, this holds all clients.
@@ -89,22 +89,22 @@ impl Clients {
         {
             self.disconnects.remove(client);
             shrink(&mut self.disconnects);
-            shrink(&mut self.open);
+            shrink(&mut self.connections);
         }
     }
 
     /// The epoch of the open connection.
     fn epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
-        self.open.get(client).map(|open| open.0)
+        self.connections.get(client).map(|connection| connection.0)
     }
 }
 
 /// Frees excess capacity after a mass disconnect. It would otherwise stay allocated and be iterated
 /// every second.
 fn shrink<V>(map: &mut HashMap<ClientId, V>) {
-    let needed = map.len().max(8);
-    if map.capacity() > needed * 8 {
-        map.shrink_to(needed * 2);
+    let min_capacity = map.len().max(8);
+    if map.capacity() > min_capacity * 8 {
+        map.shrink_to(min_capacity * 2);
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) struct Gateway(Vec<Mutex<Clients>>);
 #[derive(Default)]
 pub(crate) struct ShardConnections {
     pub(crate) connected: Vec<(ClientId, SessionEpoch)>,
-    pub(crate) opening: Vec<ClientId>,
+    pub(crate) connecting: Vec<ClientId>,
     pub(crate) disconnects: Vec<(ClientId, Disconnect)>,
 }
 
@@ -167,7 +167,7 @@ impl Gateway {
         if clients.epoch(client).max(ended_epoch) > Some(disconnect.epoch) {
             return false;
         }
-        clients.open.remove(client);
+        clients.connections.remove(client);
         clients.disconnects.insert(client.clone(), disconnect);
         true
     }
@@ -184,15 +184,18 @@ impl Gateway {
             .epoch(client)
             .is_some_and(|open_epoch| open_epoch <= epoch)
         {
-            clients.open.remove(client);
+            clients.connections.remove(client);
         }
     }
 
     /// Removes an accepted connection whose will remains due.
     pub(crate) fn drain_connection(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
         let mut clients = self.clients(shard).lock();
-        if clients.epoch(client).is_some_and(|open| open <= epoch) {
-            clients.open.remove(client);
+        if clients
+            .epoch(client)
+            .is_some_and(|current_epoch| current_epoch <= epoch)
+        {
+            clients.connections.remove(client);
             clients.drained_at = Some(Instant::now());
         }
     }
@@ -287,7 +290,7 @@ impl Gateway {
     /// Whether the client has an open connection or transient state, such as a pending connect.
     pub(crate) fn tracks_client(&self, shard: ShardId, client: &ClientId) -> bool {
         let clients = self.clients(shard).lock();
-        clients.open.contains_key(client)
+        clients.connections.contains_key(client)
             || clients.transient.contains_key(client)
             || clients.disconnects.contains_key(client)
     }
@@ -296,20 +299,22 @@ impl Gateway {
     /// have only transient state.
     pub(crate) fn summary(&self, shard: ShardId) -> (Digest, Vec<ClientId>) {
         let clients = self.clients(shard).lock();
-        let open = clients.open.iter();
-        let open = open.map(|(client, (epoch, _))| Digest::for_connection(client, *epoch));
-        let ended = clients.disconnects.keys();
-        let ended = ended.filter(|client| !clients.transient.contains_key(*client));
-        let others = clients.transient.keys().chain(ended);
-        let others = others.filter(|client| !clients.open.contains_key(*client));
-        (open.sum(), others.cloned().collect())
+        let connections = clients.connections.iter();
+        let connections =
+            connections.map(|(client, (epoch, _))| Digest::for_connection(client, *epoch));
+        let disconnected = clients.disconnects.keys();
+        let disconnected = disconnected.filter(|client| !clients.transient.contains_key(*client));
+        let other_clients = clients.transient.keys().chain(disconnected);
+        let other_clients =
+            other_clients.filter(|client| !clients.connections.contains_key(*client));
+        (connections.sum(), other_clients.cloned().collect())
     }
 
     pub(crate) fn connections(&self, shard: ShardId) -> ShardConnections {
         let clients = self.clients(shard).lock();
-        let open = clients.open.iter();
+        let open_connections = clients.connections.iter();
         let mut connections = ShardConnections {
-            connected: open
+            connected: open_connections
                 .map(|(client, (epoch, _))| (client.clone(), *epoch))
                 .collect(),
             ..ShardConnections::default()
@@ -317,7 +322,7 @@ impl Gateway {
 
         for (client, entry) in &clients.transient {
             if entry.pending_connects > 0 {
-                connections.opening.push(client.clone());
+                connections.connecting.push(client.clone());
             }
         }
         connections.disconnects.extend(clients.disconnects.clone());
@@ -342,7 +347,7 @@ impl Gateway {
     }
 
     pub(crate) fn connection_count(&self, shard: ShardId) -> usize {
-        self.clients(shard).lock().open.len()
+        self.clients(shard).lock().connections.len()
     }
 
     /// Returns the clients that were active since the last call, each with the milliseconds since
@@ -350,7 +355,7 @@ impl Gateway {
     pub(crate) fn take_activity(&self, shard: ShardId, now: Tick) -> Vec<(ClientId, u32)> {
         let clients = self.clients(shard).lock();
         let activity = clients
-            .open
+            .connections
             .iter()
             .filter_map(|(client, (_, last_activity))| {
                 let last_seen = last_activity.take()?;
@@ -367,7 +372,7 @@ impl Gateway {
         let mut totals = Totals::default();
         for clients in &self.0 {
             let clients = clients.lock();
-            totals.open += clients.open.len();
+            totals.connections += clients.connections.len();
             totals.disconnects += clients.disconnects.len();
             for entry in clients.transient.values() {
                 totals.abandoned += usize::from(entry.abandoned.is_some());
@@ -405,7 +410,7 @@ impl ConnectGuard<'_> {
         clients.clear_disconnect(self.client, SessionEpoch(epoch.0.saturating_sub(1)));
         if clients.epoch(self.client) < Some(epoch) {
             let connection = (epoch, Arc::clone(&last_activity));
-            clients.open.insert(self.client.clone(), connection);
+            clients.connections.insert(self.client.clone(), connection);
         }
         Ok(last_activity)
     }

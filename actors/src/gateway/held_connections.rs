@@ -65,7 +65,7 @@ impl Gateways for Inner {
         epoch: SessionEpoch,
     ) -> BoxFuture<'a, Option<HoldStatus>> {
         Box::pin(async move {
-            if incarnation.node == self.me {
+            if incarnation.node == self.node_id {
                 return Some(self.local_hold_status(client, epoch).await);
             }
             if !incarnation.is_known() {

@@ -300,7 +300,7 @@ impl Reconciler {
     fn target_for(&self, shard: &crate::shard::Shard) -> Option<ReconcileTarget> {
         match self.inner.find_route(shard) {
             Route::Local => Some(ReconcileTarget {
-                node: self.inner.me,
+                node: self.inner.node_id,
                 // Wait until the shard's records are loaded.
                 term: shard.term().ok()?,
                 link_generation: 0,

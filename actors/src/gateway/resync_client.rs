@@ -76,7 +76,7 @@ pub(crate) async fn reconcile_shard(
             is_first: false,
             is_last: index + 1 == chunk_count,
             connected: connected.next().unwrap_or_default().to_vec(),
-            opening: std::mem::take(&mut connections.opening),
+            opening: std::mem::take(&mut connections.connecting),
             ended: ended.next().unwrap_or_default().to_vec(),
             ..empty_chunk()
         };
@@ -112,8 +112,8 @@ async fn call_owner<R: WireRequest>(
     owner: NodeId,
     request: R,
 ) -> Result<Result<R::Reply, Refused>, PeerError> {
-    if owner == inner.me {
-        let response = server::serve(&inner.fleet, inner.me, request.into_request());
+    if owner == inner.node_id {
+        let response = server::serve(&inner.fleet, inner.node_id, request.into_request());
         return Ok(response.await.into_reply::<R>());
     }
     let response = inner.call_node(owner, request, CHUNK_TIMEOUT).await;
@@ -152,7 +152,7 @@ fn evict_obsolete(inner: &Inner, shard: ShardId, stale: &StaleConnection) {
         .gateway
         .remove_connection(shard, &stale.client, stale.epoch);
     let outbox = &inner.fleet.common.outbox;
-    outbox.evict(&stale.client, stale.epoch, inner.me, reason);
+    outbox.evict(&stale.client, stale.epoch, inner.node_id, reason);
 }
 
 /// Removes the pending disconnects that the owner has recorded.

@@ -40,7 +40,7 @@ struct Episode {
 struct Interval {
     started_at: Instant,
     arrivals: usize,
-    turns: usize,
+    started_requests: usize,
 }
 
 impl Interval {
@@ -48,7 +48,7 @@ impl Interval {
         Self {
             started_at,
             arrivals: 0,
-            turns: 0,
+            started_requests: 0,
         }
     }
 }
@@ -82,7 +82,7 @@ impl Backlog {
         episode.is_overload |= is_long && now - episode.started_at >= BURST_MAX;
         if now - episode.interval.started_at >= TREND_INTERVAL {
             // During overload, each client returns soon after its turn.
-            episode.is_draining = episode.interval.arrivals * 2 < episode.interval.turns
+            episode.is_draining = episode.interval.arrivals * 2 < episode.interval.started_requests
                 && episode.rejected > self.waiting * DRAIN_LOSS_RATIO;
             episode.interval = Interval::new(now);
         }
@@ -101,7 +101,7 @@ impl Backlog {
 
     pub(super) fn record_turn(&mut self) {
         if let Some(episode) = &mut self.episode {
-            episode.interval.turns += 1;
+            episode.interval.started_requests += 1;
             episode.rejection_budget =
                 REJECTION_BUDGET_MAX.min(episode.rejection_budget + REJECTIONS_PER_TURN);
         }

@@ -87,7 +87,7 @@ async fn a_heartbeat_during_the_timeout_commit_keeps_the_device_online() {
     world.ledger.hold();
     world.clock.advance(Duration::from_secs(91));
     eventually("the timeout is being committed", || {
-        world.ledger.held() == 1
+        world.ledger.held_proposal_count() == 1
     })
     .await;
     beat(&world, None).await;

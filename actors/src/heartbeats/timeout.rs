@@ -12,7 +12,7 @@ pub(crate) fn has_timed_out(shard: &Shard, slot: &Slot) -> bool {
         return false;
     };
     // If this owner saw no heartbeat, the timer has covered the rest of the timeout.
-    let Some(last_seen) = slot.last_seen().max(shard.lapse.long_ended()) else {
+    let Some(last_seen) = slot.last_seen().max(shard.lease_lapse.long_ended()) else {
         return true;
     };
 

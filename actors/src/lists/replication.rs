@@ -53,7 +53,7 @@ impl ListContext<'_> {
 
     /// Builds the site sync writes for a local change.
     pub(super) fn tracked(&self, entries: &Entries) -> Result<Vec<Write>, Refused> {
-        let Some(link) = self.shard.sites.party(Some(&self.list.site)) else {
+        let Some(link) = self.shard.sites.linked_site(Some(&self.list.site)) else {
             return Ok(Vec::new());
         };
         let mut changes = SiteWrites::new(self.shard.rows(), &link, self.now());
@@ -67,7 +67,7 @@ impl ListContext<'_> {
     }
 
     /// The local content of an entry.
-    fn held(&self, id: &str) -> Result<Option<Content>, Refused> {
+    fn entry_content(&self, id: &str) -> Result<Option<Content>, Refused> {
         let Some((revision, body)) = self.cached.manifest().revision(id).zip(self.body(id)?) else {
             return Ok(None);
         };
@@ -84,7 +84,7 @@ impl ListContext<'_> {
         remote: BTreeMap<String, Option<Replica>>,
     ) -> Result<ListResponse, Refused> {
         let shard = self.shard;
-        let link = shard.sites.party(Some(&self.list.site));
+        let link = shard.sites.linked_site(Some(&self.list.site));
         let link = link.ok_or(Refused::Unavailable)?;
 
         let mut changes = SiteWrites::new(shard.rows(), &link, self.now());
@@ -92,7 +92,7 @@ impl ListContext<'_> {
         let mut count = self.cached.manifest().entries();
         for (id, remote) in remote {
             let item = self.item(&id);
-            let local = self.held(&id)?;
+            let local = self.entry_content(&id)?;
             let Some(remote) = remote else {
                 changes.observe(&item, local.as_ref())?;
                 continue;

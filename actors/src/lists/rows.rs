@@ -53,8 +53,8 @@ pub(super) fn writes<'a>(
         }
     }
 
-    let forgotten = edit.pruned.iter();
-    writes.extend(forgotten.map(|id| Write::delete(Table::List, key(REVISION, list, id))));
+    let pruned_ids = edit.pruned.iter();
+    writes.extend(pruned_ids.map(|id| Write::delete(Table::List, key(REVISION, list, id))));
     Ok(writes)
 }
 

@@ -71,7 +71,10 @@ async fn a_canceled_change_keeps_its_version() {
     world.ledger.hold();
     assert!(add(&world, "b").now_or_never().is_none());
     let release = async {
-        eventually("the next one waits behind it", || world.ledger.held() == 2).await;
+        eventually("the next one waits behind it", || {
+            world.ledger.held_proposal_count() == 2
+        })
+        .await;
         world.ledger.release();
     };
     assert_eq!(tokio::join!(add(&world, "c"), release).0, 3);

@@ -115,10 +115,10 @@ impl Checker {
         watches: &[RelayWatch],
     ) -> Result<BTreeMap<Relay, RelayStatus>, Refused> {
         let mut relays = Vec::with_capacity(watches.len());
-        let mut awaited = Vec::new();
+        let mut offline_relays = Vec::new();
         for watch in watches {
             let list = if watch.presence == Presence::Offline {
-                &mut awaited
+                &mut offline_relays
             } else {
                 &mut relays
             };
@@ -129,17 +129,17 @@ impl Checker {
 
         let mut shards: Vec<_> = relays
             .iter()
-            .chain(&awaited)
+            .chain(&offline_relays)
             .map(|(shard, _)| *shard)
             .collect();
         shards.sort_unstable();
         shards.dedup();
 
-        let gathering = self.router.gather_from(shards, |shards| CheckRelays {
+        let gather_future = self.router.gather_from(shards, |shards| CheckRelays {
             relays: items_of(&relays, &shards),
-            awaited: items_of(&awaited, &shards),
+            awaited: items_of(&offline_relays, &shards),
         });
-        let (replies, _missing) = gathering.await?;
+        let (replies, _missing) = gather_future.await?;
         Ok(replies.into_iter().flatten().collect())
     }
 

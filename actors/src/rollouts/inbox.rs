@@ -43,7 +43,7 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     /// Records a committed device change. Costs one atomic load if no execution is watching.
-    pub(crate) fn notice(&self, device: &ClientId, activity: Activity) {
+    pub(crate) fn record_if_watching(&self, device: &ClientId, activity: Activity) {
         if self.is_watching.load(Ordering::SeqCst) {
             self.record(device, activity);
         }

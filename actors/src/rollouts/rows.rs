@@ -125,7 +125,11 @@ pub(super) fn scan(
     rows.iter().map(|(_, value)| decode(shard, value)).collect()
 }
 
-fn each(shard: &Shard, prefix: &str, mut visit: impl FnMut(&Execution)) -> Result<(), Refused> {
+fn for_each_execution(
+    shard: &Shard,
+    prefix: &str,
+    mut visit: impl FnMut(&Execution),
+) -> Result<(), Refused> {
     let mut after = None;
     loop {
         let page = scan(shard, prefix, after.as_deref(), ROWS)?;
@@ -148,7 +152,7 @@ pub(super) fn load(shard: &Shard) -> Result<Tracker, Refused> {
     prefixes.push(COMMANDS.to_owned());
     let mut tracker = Tracker::new(progress);
     for prefix in prefixes {
-        each(shard, &prefix, |execution| tracker.recover(execution, now))?;
+        for_each_execution(shard, &prefix, |execution| tracker.recover(execution, now))?;
     }
     Ok(tracker)
 }
@@ -173,7 +177,7 @@ impl Store for Shard {
 
     fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, RowReadError> {
         let mut devices = Vec::new();
-        each(self, &rollout_prefix(rollout), |execution| {
+        for_each_execution(self, &rollout_prefix(rollout), |execution| {
             devices.push(execution.key.device.clone());
         })?;
         Ok(devices)
@@ -220,7 +224,7 @@ impl Store for Shard {
         record: &DeviceRecord,
         shadow: Option<&ShadowKind>,
     ) -> Result<bool, RowReadError> {
-        let link = self.sites.party(record.attributes.site.as_deref());
+        let link = self.sites.linked_site(record.attributes.site.as_deref());
         let link = link.filter(|link| link.end == SyncSide::Cloud);
         let (Some(link), Some(device)) = (link, device.as_device()) else {
             return Ok(false);

@@ -22,9 +22,11 @@ struct SiteKeys {
 }
 
 impl SiteIndex {
-    pub(super) fn from_executions<'a>(open: impl Iterator<Item = &'a Execution>) -> Self {
+    pub(super) fn from_executions<'a>(
+        open_executions: impl Iterator<Item = &'a Execution>,
+    ) -> Self {
         let mut index = Self::default();
-        open.for_each(|execution| index.insert(execution));
+        open_executions.for_each(|execution| index.insert(execution));
         index
     }
 
@@ -50,12 +52,12 @@ impl SiteIndex {
     fn insert(&mut self, execution: &Execution) {
         if let Some(site) = execution.site() {
             let site = self.0.entry(site.to_owned()).or_default();
-            let open = if matches!(execution.task, Task::Job(_)) {
+            let open_keys = if matches!(execution.task, Task::Job(_)) {
                 &mut site.jobs
             } else {
                 &mut site.commands
             };
-            open.insert(execution.key.clone());
+            open_keys.insert(execution.key.clone());
             if execution.awaits_site() {
                 site.unconfirmed.insert(execution.key.clone());
             }

@@ -75,16 +75,16 @@ impl Fixture {
 #[tokio::test]
 async fn a_command_is_published_only_after_a_successful_commit() {
     let world = Fixture::with_executions().await;
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     assert_eq!(
         world.invoke("d", "c").await.unwrap(),
         Err(Refused::StorageFull)
     );
 
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     world.ledger.hold();
     let invocation = world.invoke("d", "c");
-    eventually("it is proposed", || world.ledger.held() == 1).await;
+    eventually("it is proposed", || world.ledger.held_proposal_count() == 1).await;
     assert!(world.outbox.topics().is_empty() && !invocation.is_finished());
 
     world.ledger.release();

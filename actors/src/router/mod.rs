@@ -120,7 +120,7 @@ pub(crate) struct Inner {
     pub(crate) fleet: LocalFleet,
     pub(crate) nodes: Arc<dyn Nodes>,
     pub(crate) peers: Arc<dyn Peers>,
-    pub(crate) me: NodeId,
+    pub(crate) node_id: NodeId,
     pub(crate) boot: u64,
     pub(crate) timing: Timing,
     pub(crate) gateway: Gateway,
@@ -162,7 +162,7 @@ impl FleetRouter {
         let shards = fleet.shards.len();
 
         let router = Self(Arc::new(Inner {
-            me: nodes.me(),
+            node_id: nodes.me(),
             boot: nodes.boot().0,
             nodes,
             peers,
@@ -477,7 +477,7 @@ impl Inner {
     pub(crate) fn new_call(&self) -> Call {
         Call {
             id: RequestId {
-                gateway: self.me,
+                gateway: self.node_id,
                 boot: self.boot,
                 number: self.next_number.fetch_add(1, Ordering::Relaxed),
             },

@@ -90,7 +90,7 @@ impl Inner {
             return Route::Local;
         }
         match self.nodes.owner(shard.id) {
-            Some(owner) if owner.node != self.me && self.is_connected(owner) => {
+            Some(owner) if owner.node != self.node_id && self.is_connected(owner) => {
                 Route::Remote(owner)
             },
             Some(_) | None => Route::Unavailable,
@@ -248,10 +248,10 @@ impl Inner {
 
         let response = caller::with_timeout(
             remaining,
-            server::serve(&self.fleet, self.me, request.clone()),
+            server::serve(&self.fleet, self.node_id, request.clone()),
         );
         let response = timeout_at(deadline, response).await;
-        response.map_err(|_late| PeerError::Unknown(self.me))
+        response.map_err(|_late| PeerError::Unknown(self.node_id))
     }
 
     /// Awaits a command sent directly to a local device. The timeout only ends the wait: the
@@ -299,7 +299,7 @@ impl Inner {
     }
 
     fn route_for_hint(&self, owner: Owner) -> Route {
-        if owner.node == self.me {
+        if owner.node == self.node_id {
             Route::Local
         } else if self.is_connected(owner) {
             Route::Remote(owner)

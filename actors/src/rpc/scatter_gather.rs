@@ -33,10 +33,11 @@ impl Inner {
                 for (node, shards) in self.by_owner(&remaining, &mut ownerless) {
                     let request = request(shards.clone());
                     let timeout = deadline.saturating_duration_since(Instant::now());
-                    if node == self.me {
+                    if node == self.node_id {
                         let inner = Arc::clone(self);
                         calls.spawn(async move {
-                            let response = server::serve(&inner.fleet, inner.me, request).await;
+                            let response =
+                                server::serve(&inner.fleet, inner.node_id, request).await;
                             (shards, Ok(response))
                         });
                     } else {
@@ -93,7 +94,7 @@ impl Inner {
                 .shard_by_id(*id)
                 .map(|shard| self.find_route(&shard));
             match route {
-                Some(Route::Local) => owners.entry(self.me).or_default().push(*id),
+                Some(Route::Local) => owners.entry(self.node_id).or_default().push(*id),
                 Some(Route::Remote(owner)) => owners.entry(owner.node).or_default().push(*id),
                 Some(Route::Unavailable) | None => ownerless.push(*id),
             }

@@ -16,7 +16,7 @@ impl LocalFleet {
     pub(super) fn counts_of(&self, shards: &[ShardId]) -> Result<Counts, Refused> {
         let shards = self.owned(shards)?;
         let mut counts = Counts {
-            awake: self.common.awake.taken(),
+            awake: self.common.awake.permits_in_use(),
             ..Counts::default()
         };
 

@@ -192,11 +192,15 @@ pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Truncates a page to the message size limit and adjusts its cursor.
 pub(super) fn shorten(page: &mut Page) {
     let mut bytes = 0;
-    let mut fits = |view: &DeviceView| {
+    let mut fits_in_page = |view: &DeviceView| {
         bytes += weight(view);
         bytes <= PAGE_BYTES_MAX
     };
-    let fitting_count = page.devices.iter().take_while(|view| fits(view)).count();
+    let fitting_count = page
+        .devices
+        .iter()
+        .take_while(|view| fits_in_page(view))
+        .count();
     if fitting_count < page.devices.len() {
         page.devices.truncate(fitting_count.max(1));
         page.next = page.devices.last().and_then(|view| view.id.as_device());
@@ -206,13 +210,13 @@ pub(super) fn shorten(page: &mut Page) {
 pub(crate) fn weight(view: &DeviceView) -> usize {
     let attributes = &view.record.attributes;
     let pairs = attributes.tags.iter().chain(&attributes.free);
-    let groups = attributes.groups.iter().map(|group| group.as_str().len());
-    let facts = attributes
-        .facts()
+    let group_sizes = attributes.groups.iter().map(|group| group.as_str().len());
+    let fact_sizes = attributes
+        .derived_fields()
         .map(|(name, value)| name.len() + value.len());
     1_024
-        + facts.sum::<usize>()
-        + groups.sum::<usize>()
+        + fact_sizes.sum::<usize>()
+        + group_sizes.sum::<usize>()
         + pairs
             .map(|(name, value)| name.len() + value.len())
             .sum::<usize>()

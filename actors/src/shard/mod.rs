@@ -122,7 +122,7 @@ pub(crate) struct Shard {
     /// Tracks how long the shard has been served by any node.
     pub(crate) uptime: ShardUptime,
     /// Tracks when this node's lease had lapsed.
-    pub(crate) lapse: LeaseLapse,
+    pub(crate) lease_lapse: LeaseLapse,
 }
 
 impl Shard {
@@ -164,7 +164,7 @@ impl Shard {
             has_served: AtomicBool::new(false),
             owned_since: AtomicU64::new(0),
             uptime: ShardUptime::default(),
-            lapse: LeaseLapse::default(),
+            lease_lapse: LeaseLapse::default(),
         })
     }
 

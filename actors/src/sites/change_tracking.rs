@@ -37,11 +37,11 @@ pub(crate) fn party_of(
     record: Option<&DeviceRecord>,
 ) -> Result<Option<LinkedSite>, Refused> {
     if let Some(record) = filter_device_record(record) {
-        return Ok(shard.sites.party(record.attributes.site.as_deref()));
+        return Ok(shard.sites.linked_site(record.attributes.site.as_deref()));
     }
     let home_site: Option<String> =
         rows::get(shard.rows(), Table::Replica, &rows::home_key(device))?;
-    Ok(home_site.and_then(|site| shard.sites.party(Some(&site))))
+    Ok(home_site.and_then(|site| shard.sites.linked_site(Some(&site))))
 }
 
 /// Builds the sync rows for a decision in a shard that tracks sites.

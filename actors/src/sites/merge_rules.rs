@@ -19,7 +19,7 @@ pub(crate) fn reconcile_incoming(
 ) -> ReconcileResult {
     let item = &incoming.item;
     let remote = &incoming.replica;
-    let admits = |path: &str, text: Option<&str>| match item {
+    let may_write = |path: &str, text: Option<&str>| match item {
         SyncItem::Device(_) => {
             text.is_none_or(|text| content::is_valid_record_field(path, text))
                 && !(side == SyncSide::Cloud && incoming.guarded.contains(path))
@@ -39,7 +39,7 @@ pub(crate) fn reconcile_incoming(
             .filter_map(|replica| content::shadow_bytes(&replica.content()?));
         sizes.any(|size| bytes <= size)
     };
-    let fits = |fields: &Content| match item {
+    let is_valid = |fields: &Content| match item {
         SyncItem::Device(_) => content::decode_record(fields).is_some(),
         SyncItem::Shadow(..) => content::shadow_bytes(fields)
             .is_some_and(|bytes| bytes <= shadow_bytes_max || was_accepted(bytes)),
@@ -53,8 +53,8 @@ pub(crate) fn reconcile_incoming(
     let constraints = MergeConstraints {
         side,
         now,
-        may_write: &admits,
-        is_valid: &fits,
+        may_write: &may_write,
+        is_valid: &is_valid,
     };
     reconcile(local, remote, &constraints)
 }

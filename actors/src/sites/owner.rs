@@ -58,7 +58,7 @@ pub(super) async fn swap(
     guard.commit(vec![write]).await.map(|()| true)
 }
 
-pub(super) async fn each(
+pub(super) async fn run_on_shards(
     fleet: &LocalFleet,
     shards: &[ShardId],
     link: LinkedSite,
@@ -66,17 +66,18 @@ pub(super) async fn each(
 ) -> Result<SiteResponse, Refused> {
     match task {
         Task::Collect(bytes) => {
-            let collect =
-                move |owned: &[Arc<Shard>]| queries::collect(owned, &link, bytes as usize);
+            let collect = move |owned_shards: &[Arc<Shard>]| {
+                queries::collect(owned_shards, &link, bytes as usize)
+            };
             fleet
                 .read_all(shards, collect)
                 .await
                 .map(SiteResponse::Collected)
         },
         Task::Conflicts(after, device, limit) => {
-            let find = move |owned: &[Arc<Shard>]| {
+            let find_conflicts = move |owned_shards: &[Arc<Shard>]| {
                 queries::conflicts(
-                    owned,
+                    owned_shards,
                     link.site.as_str(),
                     device.as_ref(),
                     after.as_deref(),
@@ -84,19 +85,20 @@ pub(super) async fn each(
                 )
             };
             fleet
-                .read_all(shards, find)
+                .read_all(shards, find_conflicts)
                 .await
                 .map(SiteResponse::Conflicts)
         },
         Task::Settle(receipts) => {
-            let owned = fleet.owned(shards)?.into_iter();
-            try_join_all(owned.map(|shard| bulk::apply_receipts(shard, &link, &receipts))).await?;
+            let owned_shards = fleet.owned(shards)?.into_iter();
+            try_join_all(owned_shards.map(|shard| bulk::apply_receipts(shard, &link, &receipts)))
+                .await?;
             Ok(SiteResponse::Done(true))
         },
         Task::Fill(_) | Task::Show(_) | Task::Forget => {
-            let owned = fleet.owned(shards)?.into_iter();
+            let owned_shards = fleet.owned(shards)?.into_iter();
             let results = try_join_all(
-                owned.map(|shard| bulk::run_site_task(shard, link.clone(), task.clone())),
+                owned_shards.map(|shard| bulk::run_site_task(shard, link.clone(), task.clone())),
             )
             .await?;
             Ok(SiteResponse::Done(!results.contains(&false)))
@@ -112,7 +114,7 @@ pub(super) async fn run_unassigned_job(
 ) -> Result<(Verdict, Option<Content>), Refused> {
     let mut guard = shard.sites.writer.lock(shard).await?;
     let now = shard.common.clock.shared();
-    let Some(link) = shard.sites.party(Some(site)) else {
+    let Some(link) = shard.sites.linked_site(Some(site)) else {
         return Ok((Verdict::Later, None));
     };
 

@@ -32,13 +32,13 @@ impl OutboxBatch {
         self.changes.extend(other.changes);
 
         let mut bytes = 0;
-        let fitting = self.changes.iter().take_while(|(_, change)| {
+        let within_limit = self.changes.iter().take_while(|(_, change)| {
             bytes += change.weight();
             bytes <= bytes_max
         });
-        let fitting = fitting.count().clamp(1, CHANGES_MAX);
-        self.has_more |= self.changes.len() > fitting || !self.reviews.is_empty();
-        self.changes.truncate(fitting);
+        let within_limit = within_limit.count().clamp(1, CHANGES_MAX);
+        self.has_more |= self.changes.len() > within_limit || !self.reviews.is_empty();
+        self.changes.truncate(within_limit);
         self.reviews.truncate(REVIEWS_MAX);
     }
 }
@@ -206,12 +206,12 @@ impl ConflictPage {
         }
 
         let mut bytes = 0;
-        let fitting = self.conflicts.values().take_while(|conflict| {
+        let within_limit = self.conflicts.values().take_while(|conflict| {
             bytes += conflict.estimated_size();
             bytes <= CONFLICT_BYTES_MAX
         });
-        let fitting = fitting.count().min(limit).max(1);
-        while self.conflicts.len() > fitting {
+        let within_limit = within_limit.count().min(limit).max(1);
+        while self.conflicts.len() > within_limit {
             self.conflicts.pop_last();
             self.next = self.conflicts.keys().next_back().cloned();
         }

@@ -247,7 +247,13 @@ impl Rpc for RunShardTask {
     type Reply = SiteResponse;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Box::pin(owner::each(fleet, &self.shards, self.party, self.task)).await
+        Box::pin(owner::run_on_shards(
+            fleet,
+            &self.shards,
+            self.party,
+            self.task,
+        ))
+        .await
     }
 }
 

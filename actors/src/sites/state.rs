@@ -66,7 +66,7 @@ impl SiteMarks {
 
     /// Returns the link for a device in `site`. At an edge site, devices without a site belong to
     /// the local one.
-    pub(crate) fn party(&self, site: Option<&str>) -> Option<LinkedSite> {
+    pub(crate) fn linked_site(&self, site: Option<&str>) -> Option<LinkedSite> {
         if self.is_empty() {
             return None;
         }

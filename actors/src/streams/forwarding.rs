@@ -69,7 +69,7 @@ pub(crate) struct ReportQueues {
     bytes: AtomicUsize,
     has_work: Notify,
     /// Number of reports that publishers have begun to wait for since the last round.
-    awaited: AtomicUsize,
+    awaited_count: AtomicUsize,
     has_awaited: Notify,
 }
 
@@ -142,7 +142,7 @@ impl ReportQueues {
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             bytes: AtomicUsize::new(0),
             has_work: Notify::new(),
-            awaited: AtomicUsize::new(0),
+            awaited_count: AtomicUsize::new(0),
             has_awaited: Notify::new(),
         }
     }
@@ -189,7 +189,7 @@ impl ReportQueues {
     }
 
     fn note_awaited(&self) {
-        if self.awaited.fetch_add(1, Relaxed) == 0 {
+        if self.awaited_count.fetch_add(1, Relaxed) == 0 {
             self.has_awaited.notify_one();
         }
     }
@@ -200,7 +200,7 @@ impl ReportQueues {
     /// leaves at once, and several wait only while more keep arriving.
     async fn linger(&self, last_awaited: usize) {
         let first_waiter = async {
-            while self.awaited.load(Relaxed) == 0 {
+            while self.awaited_count.load(Relaxed) == 0 {
                 self.has_awaited.notified().await;
             }
         };
@@ -210,8 +210,10 @@ impl ReportQueues {
 
         let started_at = Instant::now();
         let mut seen_waiters = usize::from(last_awaited <= 1);
-        while started_at.elapsed() < AWAITED_LINGER && self.awaited.load(Relaxed) > seen_waiters {
-            seen_waiters = self.awaited.load(Relaxed);
+        while started_at.elapsed() < AWAITED_LINGER
+            && self.awaited_count.load(Relaxed) > seen_waiters
+        {
+            seen_waiters = self.awaited_count.load(Relaxed);
             sleep(ARRIVAL_GAP).await;
         }
     }
@@ -245,14 +247,14 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             inner.reports.has_work.notified().await;
             while tasks.try_join_next().is_some() {}
 
-            let awaited = inner.reports.awaited.swap(0, Relaxed);
+            let awaited_count = inner.reports.awaited_count.swap(0, Relaxed);
             for (owner, shipment) in inner.dispatch_batches() {
                 tasks.spawn(critical(
                     "report_batches",
                     Arc::clone(&inner).send_batches(owner, shipment),
                 ));
             }
-            inner.reports.linger(awaited).await;
+            inner.reports.linger(awaited_count).await;
         }
     };
 
@@ -335,7 +337,7 @@ impl Inner {
 
             let owner = match self.find_route(shard) {
                 // A shard that is still loading would reject the batch.
-                Route::Local if shard.term().is_ok() => self.me,
+                Route::Local if shard.term().is_ok() => self.node_id,
                 Route::Local | Route::Unavailable => {
                     self.reports.retry_batch(batch);
                     continue;
@@ -407,7 +409,7 @@ impl Inner {
     }
 
     async fn send_batches(self: Arc<Self>, owner: NodeId, shipment: Shipment) {
-        if owner == self.me {
+        if owner == self.node_id {
             return self.ingest_locally(shipment).await;
         }
 

@@ -174,7 +174,7 @@ impl LatestTable {
         self.evicted.keys()
     }
 
-    fn note_evicted(&mut self, device: &DeviceId, heard_at: Timestamp) {
+    fn note_evicted(&mut self, device: &DeviceId, last_report_at: Timestamp) {
         if self.evicted.len() >= EVICTED_MAX {
             tracing::warn!(
                 "a shard has too many unregistered IDs: charts need `include_deleted` for the oldest ones"
@@ -184,7 +184,7 @@ impl LatestTable {
             self.evicted.extend(oldest.split_off(UNREGISTERED_MAX));
             self.removed.extend(oldest.into_iter().map(|(id, _)| id));
         }
-        self.evicted.insert(device.clone(), heard_at);
+        self.evicted.insert(device.clone(), last_report_at);
     }
 
     fn admit(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
@@ -277,14 +277,14 @@ impl LatestTable {
         }
 
         // The values of a device usually have one timestamp, and then need one report.
-        let runs = saved
+        let timestamp_groups = saved
             .metrics
             .chunk_by(|previous, next| previous.1.at == next.1.at);
-        for run in runs.flat_map(|run| run.chunks(READINGS_MAX)) {
+        for chunk in timestamp_groups.flat_map(|chunk| chunk.chunks(READINGS_MAX)) {
             let existing = self.get(device);
             let mut readings = Readings::default();
             let mut at = None;
-            for (name, latest) in run {
+            for (name, latest) in chunk {
                 let existing = existing.and_then(|values| values.get(name));
                 if existing.is_none_or(|existing| existing.at < latest.at)
                     && readings.push(name, latest.value).is_ok()
@@ -316,10 +316,10 @@ impl LatestTable {
 
     /// Returns the checkpoint of an evicted device, which has no metrics.
     pub(super) fn evicted_row(&self, device: &DeviceId) -> Option<SavedValues> {
-        self.evicted.get(device).map(|heard_at| SavedValues {
+        self.evicted.get(device).map(|last_report_at| SavedValues {
             metrics: Vec::new(),
-            saved_at: *heard_at,
-            unregistered_at: Some(*heard_at),
+            saved_at: *last_report_at,
+            unregistered_at: Some(*last_report_at),
         })
     }
 

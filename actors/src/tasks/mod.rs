@@ -183,8 +183,8 @@ impl Trigger for Arc<Notify> {
 /// Fires when either trigger fires.
 impl<A: Trigger, B: Trigger> Trigger for (A, B) {
     fn fired(&mut self) -> BoxFuture<'_, bool> {
-        let either = futures_util::future::select(self.0.fired(), self.1.fired());
-        Box::pin(async { either.await.factor_first().0 })
+        let first_fired = futures_util::future::select(self.0.fired(), self.1.fired());
+        Box::pin(async { first_fired.await.factor_first().0 })
     }
 }
 

@@ -238,7 +238,7 @@ async fn crashes_under_load_leak_no_permit_and_repeat_no_version() {
 
     eventually("all actors are passivated and all permits released", || {
         world.clock.advance(Duration::from_secs(1));
-        world.awake() == 0 && world.router.local().common.in_flight.taken() == 0
+        world.awake() == 0 && world.router.local().common.in_flight.permits_in_use() == 0
     })
     .await;
 }

@@ -26,7 +26,10 @@ async fn exceeding_the_device_in_flight_limit_returns_429() {
         let id = device("d");
         join_all((0..10).map(|_| router.shadow(&id, request(Verb::Update, UPDATE)))).await
     });
-    eventually("the first is proposed", || world.ledger.held() == 1).await;
+    eventually("the first is proposed", || {
+        world.ledger.held_proposal_count() == 1
+    })
+    .await;
 
     assert_eq!(
         world.update("d", UPDATE).await,
@@ -77,7 +80,10 @@ async fn devices_of_a_shard_commit_concurrently() {
         )
         .await
     });
-    eventually("all are proposed", || world.ledger.held() == 50).await;
+    eventually("all are proposed", || {
+        world.ledger.held_proposal_count() == 50
+    })
+    .await;
     world.ledger.release();
     assert!(all.await.expect("no panic").iter().all(Result::is_ok));
 }
@@ -105,7 +111,10 @@ async fn a_full_shard_or_node_rejects_immediately_and_recovers() {
             )
             .await
         });
-        eventually("three are proposed", || world.ledger.held() == 3).await;
+        eventually("three are proposed", || {
+            world.ledger.held_proposal_count() == 3
+        })
+        .await;
         assert_eq!(
             world.update("other", UPDATE).await,
             Err(Refused::Overloaded)
@@ -143,7 +152,10 @@ async fn the_actor_limit_evicts_only_idle_actors() {
         )
         .await
     });
-    eventually("both actors are busy", || world.ledger.held() == 2).await;
+    eventually("both actors are busy", || {
+        world.ledger.held_proposal_count() == 2
+    })
+    .await;
     assert_eq!(
         world.update("third", UPDATE).await,
         Err(Refused::Overloaded)
@@ -173,7 +185,7 @@ async fn shutdown_rejects_new_requests_and_finishes_in_flight_ones() {
             .shadow(&device("d"), request(Verb::Update, UPDATE))
             .await
     });
-    eventually("it is proposed", || ledger.held() == 1).await;
+    eventually("it is proposed", || ledger.held_proposal_count() == 1).await;
 
     let stop = tokio::spawn(running.shutdown(Duration::from_secs(10)));
     eventually("new work is refused", || {
@@ -217,7 +229,10 @@ async fn a_timed_out_connect_is_not_processed() {
     let (one, other) = (local.clone(), local.clone());
     let (first, late) = (world.connect_request(None), world.connect_request(None));
     let first = tokio::spawn(async move { one.open(&client("d"), first, None).await });
-    eventually("the first is being committed", || world.ledger.held() == 1).await;
+    eventually("the first is being committed", || {
+        world.ledger.held_proposal_count() == 1
+    })
+    .await;
     let late = tokio::spawn(async move { other.open(&client("d"), late, Some(call(1))).await });
     tokio::time::sleep(Duration::from_millis(60)).await;
     world.ledger.release();
@@ -259,7 +274,7 @@ async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
         connects.iter().filter(|one| one.is_finished()).count() > 500
     })
     .await;
-    let recorded = world.ledger.held();
+    let recorded = world.ledger.held_proposal_count();
     assert!(recorded <= 256, "{recorded} at once");
     world.ledger.release();
     for connect in connects {

@@ -265,7 +265,7 @@ pub(crate) fn count(router: &FleetRouter, presence: Presence) -> usize {
 
 /// Counts this node's active actors.
 pub(crate) fn awake(router: &FleetRouter) -> usize {
-    router.local().common.awake.taken()
+    router.local().common.awake.permits_in_use()
 }
 
 pub(crate) fn device(id: &str) -> DeviceId {

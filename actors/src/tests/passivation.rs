@@ -166,7 +166,7 @@ async fn nothing_is_lost_while_actors_sleep_and_wake_under_load() {
     }
     world.clock.advance(Duration::from_secs(1));
     eventually("all sleep", || world.awake() == 0).await;
-    assert_eq!(world.router.local().common.in_flight.taken(), 0);
+    assert_eq!(world.router.local().common.in_flight.permits_in_use(), 0);
 }
 
 #[test]

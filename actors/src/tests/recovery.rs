@@ -117,7 +117,7 @@ async fn expired_grace_periods_leave_the_log_to_a_connect_storm() {
     world.ledger.hold();
     world.clock.advance(Duration::from_hours(1));
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!((1..=connects.len() / 4).contains(&world.ledger.held()));
+    assert!((1..=connects.len() / 4).contains(&world.ledger.held_proposal_count()));
 
     // The timers still finish if the storm does not end.
     world.ledger.release();

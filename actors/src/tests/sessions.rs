@@ -28,7 +28,10 @@ async fn a_session_opens_with_its_epoch_committed() {
     let router = world.router.clone();
     let hello = world.connect_request(None);
     let connect = tokio::spawn(async move { router.connect(&client("d"), hello).await });
-    eventually("the epoch is proposed", || world.ledger.held() == 1).await;
+    eventually("the epoch is proposed", || {
+        world.ledger.held_proposal_count() == 1
+    })
+    .await;
     assert!(!connect.is_finished() && world.outbox.topics().is_empty());
     world.ledger.release();
     let opened = connect.await.expect("no panic").expect("admitted");
@@ -240,12 +243,12 @@ async fn a_failed_disconnect_commit_is_retried_in_the_background() {
     let opened = world.connect("d", None).await;
     world
         .ledger
-        .refuse(Some(umbel_storage::ledger::ProposeError::StorageFull));
+        .inject_error(Some(umbel_storage::ledger::ProposeError::StorageFull));
     let reason = DisconnectReason::ConnectionLost;
     let refused = world.disconnect("d", opened.epoch, reason).await;
     assert_eq!(refused, Err(Refused::StorageFull));
     assert_eq!(presence(&world, "d"), Presence::Online);
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     eventually("the disconnect is recorded", || {
         presence(&world, "d") == Presence::Offline
     })

@@ -35,7 +35,10 @@ async fn nothing_is_published_before_the_commit() {
             .shadow(&device("d"), request(Verb::Update, DESIRED))
             .await
     });
-    eventually("the update is proposed", || world.ledger.held() == 1).await;
+    eventually("the update is proposed", || {
+        world.ledger.held_proposal_count() == 1
+    })
+    .await;
     assert!(world.outbox.take().is_empty());
     assert!(!update.is_finished());
     world.ledger.release();
@@ -51,14 +54,14 @@ async fn a_rejected_commit_changes_nothing_and_publishes_only_the_error() {
     let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
     world.outbox.take();
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::StorageFull));
     assert_eq!(
         world.outbox.topics(),
         ["$aws/things/d/shadow/update/rejected"]
     );
     assert_eq!(world.version("d").await, 1);
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     assert_eq!(
         version(&world.update("d", DESIRED).await.expect("served")),
         2
@@ -96,7 +99,7 @@ async fn f12_an_in_doubt_device_serves_reads_and_rejects_writes_with_storage_ful
     world.update("d", DESIRED).await.expect("served");
     world.ledger.drop_responses(true);
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::Unknown));
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     let router = world.router.clone();
     let shard = router.local().shard(&client("d"));
     eventually("the blocking error is recorded", || {
@@ -107,7 +110,7 @@ async fn f12_an_in_doubt_device_serves_reads_and_rejects_writes_with_storage_ful
     let read = tokio::time::timeout(TEST_TIMEOUT, world.version("d")).await;
     assert_eq!(read.expect("it is read"), 2);
     world.ledger.drop_responses(false);
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     eventually("the in-doubt write is resolved", || {
         !shard.in_doubt.has(&client("d"))
     })
@@ -158,7 +161,10 @@ async fn a_crash_discards_uncommitted_updates() {
             .shadow(&device("d"), request(Verb::Update, DESIRED))
             .await
     });
-    eventually("the update is proposed", || world.ledger.held() == 1).await;
+    eventually("the update is proposed", || {
+        world.ledger.held_proposal_count() == 1
+    })
+    .await;
     let world = world.crash_and_restart(fast_config()).await;
     assert_eq!(world.version("d").await, 1);
     assert!(lost.await.expect("no panic").is_err());

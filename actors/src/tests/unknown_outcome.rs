@@ -30,11 +30,11 @@ impl Ledger for LateLedger {
     }
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
-        if self.0.held() > 0 {
+        if self.0.held_proposal_count() > 0 {
             self.0.release();
         }
         let receipt = self.0.propose(shard, term, writes);
-        if self.0.held() > 0 {
+        if self.0.held_proposal_count() > 0 {
             return Receipt::ready(Err(ProposeError::Unknown));
         }
         receipt
@@ -61,7 +61,7 @@ async fn abandon(ledger: &MemoryLedger, write: impl Future<Output = bool>) {
     ledger.hold();
     tokio::select! {
         _ = write => panic!("the commit is pending"),
-        () = eventually("a proposal", || ledger.held() == 1) => {},
+        () = eventually("a proposal", || ledger.held_proposal_count() == 1) => {},
     }
 }
 
@@ -126,7 +126,10 @@ async fn kv_swap_sees_the_commit_of_a_cancelled_caller() {
     let world = Fixture::new(fast_config()).await;
     abandon(&world.ledger, create_value(&world.router, 1)).await;
     let release = async {
-        eventually("a second proposal", || world.ledger.held() == 2).await;
+        eventually("a second proposal", || {
+            world.ledger.held_proposal_count() == 2
+        })
+        .await;
         world.ledger.release();
     };
     let (is_created, ()) = tokio::join!(create_value(&world.router, 2), release);

@@ -54,7 +54,7 @@ impl Recoveries {
         for shard in shards {
             let term = common.ledger.term(shard.id);
             if let Some(term) = term {
-                shard.lapse.end(now, shard.is_recovered(term));
+                shard.lease_lapse.end(now, shard.is_recovered(term));
             }
 
             // Ownership changes are handled after the recovery finishes.
@@ -124,7 +124,7 @@ impl Recoveries {
 fn unload_if_lost(shard: &Arc<Shard>, now: Tick) {
     let nodes = &shard.common.nodes;
     // The shard can be lost before this node knows the new owner.
-    let is_lost = shard.lapse.mark_lapsed(now) && !shard.common.ledger.leads(shard.id);
+    let is_lost = shard.lease_lapse.mark_lapsed(now) && !shard.common.ledger.leads(shard.id);
     let is_moved = nodes
         .owner(shard.id)
         .is_some_and(|owner| owner.node != nodes.me());
@@ -159,7 +159,7 @@ pub(super) fn record_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
 pub(super) fn maintain_shards(shards: &[Arc<Shard>], now: Tick, checks_max: usize) {
     let Some(first) = shards.first() else { return };
     // Client requests have priority.
-    let mut budget = first.common.in_flight.spare().min(checks_max);
+    let mut budget = first.common.in_flight.spare_permits().min(checks_max);
     for shard in shards {
         let Ok(term) = shard.term() else { continue };
         gateway_sweep::run_tick(shard, now, &mut budget);

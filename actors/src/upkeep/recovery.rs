@@ -168,7 +168,7 @@ async fn try_recover(
 
 /// Makes sure that no write of a client that a failed recovery has served is still in flight.
 async fn settle_earlier_attempt(shard: &Shard, term: Term) -> Result<(), Refused> {
-    if shard.in_flight.taken() > 0 {
+    if shard.in_flight.permits_in_use() > 0 {
         return Err(Refused::Overloaded);
     }
     if let Some(slot) = shard
@@ -418,7 +418,7 @@ async fn publish_one(shard: &Shard, term: Term, id: &WillId, message: Message) -
             && common.ledger.term(shard.id) == Some(term)
         {
             common.outbox.publish_will(id.1, Arc::new(message)).await;
-            publication.done();
+            publication.mark_published();
             common.meters.wills.increment(1);
             common.wills.unconfirmed(id.clone());
             return true;

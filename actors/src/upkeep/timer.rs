@@ -134,13 +134,18 @@ async fn fire_alarms(common: &Common, shards: &[Arc<Shard>], limits: Limits) -> 
         // Alarms wait during recovery, when actors would reject them. After a long lease lapse they
         // also wait for the gateways, which could not report their connections.
         if shard.recovered_term().is_none()
-            || shard.lapse.is_recent(now, common.config.resync_timeout)
+            || shard
+                .lease_lapse
+                .is_recent(now, common.config.resync_timeout)
         {
             continue;
         }
 
-        let spare = common.in_flight.spare().min(shard.in_flight.spare());
-        let timer_capacity = in_flight_max.saturating_sub(shard.timers_in_flight.taken());
+        let spare = common
+            .in_flight
+            .spare_permits()
+            .min(shard.in_flight.spare_permits());
+        let timer_capacity = in_flight_max.saturating_sub(shard.timers_in_flight.permits_in_use());
         if fire_due_alarms(shard, now, timer_capacity.min(spare.max(ALARMS_MIN))) {
             has_backlog |= spare > 0;
             consume_budget().await;
@@ -195,11 +200,11 @@ fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
     common
         .meters
         .awake
-        .set(to_gauge_value(common.awake.taken()));
+        .set(to_gauge_value(common.awake.permits_in_use()));
     common
         .meters
         .in_flight
-        .set(to_gauge_value(common.in_flight.taken()));
+        .set(to_gauge_value(common.in_flight.permits_in_use()));
 
     let quarantined: usize = shards
         .iter()

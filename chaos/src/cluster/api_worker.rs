@@ -152,7 +152,7 @@ impl ResponseProbe {
                 for n in 0..self.devices {
                     self.count += 1;
                     let marker = PROBE_MARKERS | self.count;
-                    requests.push(answered(
+                    requests.push(ensure_update_answered(
                         history,
                         device(n, self.devices),
                         node.clone(),
@@ -175,7 +175,7 @@ impl ResponseProbe {
     }
 }
 
-async fn answered(
+async fn ensure_update_answered(
     history: &Arc<History>,
     device: String,
     node: LiveNode,
@@ -218,8 +218,13 @@ async fn request(
     let server = node.endpoints.http;
     let owned_action = action.clone();
     let owned_device = device.to_owned();
-    let response =
-        async move { timeout(time_limit, ask(server, &owned_device, &owned_action)).await };
+    let response = async move {
+        timeout(
+            time_limit,
+            send_shadow_request(server, &owned_device, &owned_action),
+        )
+        .await
+    };
     let outcome = node.run(response).await?.ok().and_then(Result::ok);
 
     let operation = Operation {
@@ -233,7 +238,11 @@ async fn request(
     Ok(outcome)
 }
 
-async fn ask(server: std::net::SocketAddr, device: &str, action: &Action) -> Result<Outcome> {
+async fn send_shadow_request(
+    server: std::net::SocketAddr,
+    device: &str,
+    action: &Action,
+) -> Result<Outcome> {
     let path = format!("/api/v1/devices/{device}/shadows/$classic");
     let response = match action {
         Action::Read => http::request_async(server, "GET", &path, &[], b"").await?,

@@ -59,34 +59,34 @@ impl SteadyDevices {
     /// Starts watchers and then devices on every node. Returns when those of the running nodes are
     /// connected.
     pub(super) async fn start(nodes: &NodeHandles, history: &Arc<History>) -> Result<Self> {
-        let mut this = Self {
+        let mut devices = Self {
             observations: Arc::default(),
             history: Arc::clone(history),
             tasks: JoinSet::new(),
         };
 
-        let mut readiness = Vec::new();
+        let mut pending_receivers = Vec::new();
         for (n, node) in nodes.iter().enumerate() {
-            let (ready, is_ready) = watch::channel(false);
+            let (ready, ready_receiver) = watch::channel(false);
             let id = format!("watcher-{n}");
-            this.spawn(node, ready, id, watch_once);
-            readiness.extend(node.live().map(|_| is_ready));
+            devices.spawn(node, ready, id, watch_once);
+            pending_receivers.extend(node.live().map(|_| ready_receiver));
         }
-        for mut ready in readiness.drain(..) {
+        for mut ready in pending_receivers.drain(..) {
             ready.wait_for(|ready| *ready).await?;
         }
 
         for (n, node) in nodes.iter().enumerate() {
             for k in 0..DEVICES_PER_NODE {
-                let (ready, is_ready) = watch::channel(false);
-                this.spawn(node, ready, format!("{PREFIX}{n}-{k}"), send_once);
-                readiness.extend(node.live().map(|_| is_ready));
+                let (ready, ready_receiver) = watch::channel(false);
+                devices.spawn(node, ready, format!("{PREFIX}{n}-{k}"), send_once);
+                pending_receivers.extend(node.live().map(|_| ready_receiver));
             }
         }
-        for mut ready in readiness {
+        for mut ready in pending_receivers {
             ready.wait_for(|ready| *ready).await?;
         }
-        Ok(this)
+        Ok(devices)
     }
 
     /// Runs `session` in a loop, because connections end when their node is killed.

@@ -21,12 +21,12 @@ impl CpuLimit {
         let folder = Path::new(ROOT).join(format!("umbel-chaos-{}-{pid}", std::process::id()));
         fs::create_dir(&folder)
             .context("a processor is taken away in control groups; `--faults` chooses others")?;
-        let this = Self { folder, pid };
+        let cpu_limit = Self { folder, pid };
         // The quota is in microseconds per 100 ms period.
         let quota = (permille * 100).to_string();
-        fs::write(this.folder.join("cpu.cfs_quota_us"), quota).context("quota")?;
-        fs::write(this.folder.join("cgroup.procs"), pid.to_string()).context("process")?;
-        Ok(this)
+        fs::write(cpu_limit.folder.join("cpu.cfs_quota_us"), quota).context("quota")?;
+        fs::write(cpu_limit.folder.join("cgroup.procs"), pid.to_string()).context("process")?;
+        Ok(cpu_limit)
     }
 }
 

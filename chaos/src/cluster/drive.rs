@@ -209,7 +209,7 @@ impl FaultInjector {
             Kind::ReplaceVolumes => self.nodes.replace_volumes(self.heal_timeout).await?,
             Kind::Upgrade => self.nodes.upgrade(step.draw)?,
             Kind::ReplaceNode => self.nodes.replace(owner, self.heal_timeout).await?,
-            Kind::LoseNode => self.nodes.lose(owner, self.heal_timeout).await?,
+            Kind::LoseNode => self.nodes.wipe_and_rejoin(owner, self.heal_timeout).await?,
             Kind::PauseOwner => {
                 self.nodes.node(owner)?.pause()?;
                 sleep(step.duration).await;
@@ -270,7 +270,7 @@ impl FaultInjector {
                     .await?;
             },
             Kind::BadNetwork => {
-                resource_faults::impair_network(&self.nodes, Impairment::bad(step.draw), step)
+                resource_faults::impair_network(&self.nodes, Impairment::severe(step.draw), step)
                     .await?;
             },
             Kind::Starve => resource_faults::starve(&self.nodes, owner, step.duration).await?,

@@ -110,8 +110,8 @@ impl Follower {
             let page: Value = serde_json::from_str(&body)?;
             self.cursor = Some(cursor_of(&page)?);
             let items = page.get("items").and_then(Value::as_array);
-            for (key, copy) in items.into_iter().flatten().filter_map(parse_shadow) {
-                self.mirror.apply(&key, copy);
+            for (key, shadow) in items.into_iter().flatten().filter_map(parse_shadow) {
+                self.mirror.apply(&key, shadow);
             }
 
             if page.get("more") != Some(&Value::Bool(true)) {
@@ -147,9 +147,9 @@ fn parse_shadow(item: &Value) -> Option<(String, ShadowCopy)> {
         item.get("shadow")?.as_str()?
     );
     let content = format!("{} {}", item.get("desired")?, item.get("reported")?);
-    let copy = ShadowCopy {
+    let shadow = ShadowCopy {
         version: item.get("version")?.as_u64()?,
         content: (!item.get("deleted")?.as_bool()?).then_some(content),
     };
-    Some((key, copy))
+    Some((key, shadow))
 }

@@ -63,7 +63,7 @@ impl Nodes {
     }
 
     /// Destroys node `n` and its data, removes it by force, and adds a node with the same address.
-    pub(super) async fn lose(&mut self, n: usize, timeout: Duration) -> Result<()> {
+    pub(super) async fn wipe_and_rejoin(&mut self, n: usize, timeout: Duration) -> Result<()> {
         self.take(n)?.kill()?;
         fs::remove_dir_all(self.data_dir(n))?;
         let path = format!("cluster/nodes/{}/remove", self.id(n)?);
@@ -107,7 +107,7 @@ impl Nodes {
         body: &Value,
         timeout: Duration,
     ) -> Result<()> {
-        let node = self.witness()?;
+        let node = self.first_live_node()?;
         let attempt = async || {
             node.request_ok(method, path, None, body.to_string())
                 .await
@@ -123,7 +123,7 @@ impl Nodes {
     /// Checks a node's state in the node list. `None` means that the node is not listed.
     async fn ensure_state(&self, id: u64, expected: Option<&str>) -> Result<()> {
         let list = self
-            .get_json(self.witness()?.node, "/api/v1/cluster/nodes")
+            .get_json(self.first_live_node()?.node, "/api/v1/cluster/nodes")
             .await?;
         let nodes = list.get("items").and_then(Value::as_array);
         let mut nodes = nodes.context("no list of nodes")?.iter();

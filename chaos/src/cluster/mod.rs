@@ -105,7 +105,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 0)]
     pause_ms: u64,
     /// Crash points that the `crash-point` fault uses in turn. Default: all.
-    #[arg(long, value_delimiter = ',', value_parser = umbel_chaos::crash_points::known)]
+    #[arg(long, value_delimiter = ',', value_parser = umbel_chaos::crash_points::parse_crash_point)]
     points: Vec<&'static str>,
     /// Maximum duration of a fault in milliseconds, at least 300. Also the time before each node is upgraded.
     #[arg(long, default_value_t = 4000)]
@@ -128,13 +128,13 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let nodes = start_nodes(&options, &folder).await?;
     let history = Arc::new(History::new());
     let needs_steady = |kind: &Kind| kind.must_keep_devices_online();
-    let steady = if options.faults.iter().any(needs_steady) {
+    let steady_devices = if options.faults.iter().any(needs_steady) {
         Some(SteadyDevices::start(&nodes.handles, &history).await?)
     } else {
         None
     };
     let mut load = Load::start(&options, seed, &nodes, &history).await?;
-    let data = if options.data {
+    let data_load = if options.data {
         Some(DataLoad::start(&options, seed, &nodes, &history, &mut load).await?)
     } else {
         None
@@ -142,8 +142,8 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let follower = FollowerTask::start(nodes.handles.clone());
 
     let mut injector = FaultInjector::new(nodes, Arc::clone(&history), &options);
-    let injected = Box::pin(inject_all(&mut injector, &steps, data.as_ref())).await;
-    let mut failure = injected.err().map(|error| format!("{error:#}"));
+    let injection_result = Box::pin(inject_all(&mut injector, &steps, data_load.as_ref())).await;
+    let mut failure = injection_result.err().map(|error| format!("{error:#}"));
     sleep(RECOVERY_PERIOD).await;
 
     // Check the history even if the cluster did not recover from a fault.
@@ -157,8 +157,8 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
             .map(|error| format!("at the end: {error:#}"));
     }
 
-    let findings = match &data {
-        Some(data) => data.verify(&injector.nodes, &injector.faults).await,
+    let findings = match &data_load {
+        Some(data_load) => data_load.verify(&injector.nodes, &injector.faults).await,
         None => Vec::new(),
     };
     let mut violations = follower
@@ -171,8 +171,8 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let void_reason =
         is_void.then(|| "no node died at a point: does the program have them?".to_owned());
     violations.extend(downtime::moved(&injector.faults));
-    if let Some(steady) = &steady {
-        violations.extend(steady.violations(&injector.faults)?);
+    if let Some(steady_devices) = &steady_devices {
+        violations.extend(steady_devices.violations(&injector.faults)?);
     }
     violations.extend(failure);
 
@@ -182,7 +182,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         violations,
     };
     result.add(findings);
-    conclude(&options, seed, result, &history.events(), &folder)
+    report_campaign(&options, seed, result, &history.events(), &folder)
 }
 
 async fn start_nodes(options: &Options, folder: &std::path::Path) -> Result<Nodes> {
@@ -328,7 +328,10 @@ impl CampaignResult {
             match finding {
                 Ok(finding) => {
                     println!("{finding}");
-                    self.void_reason = self.void_reason.take().or_else(|| finding.void());
+                    self.void_reason = self
+                        .void_reason
+                        .take()
+                        .or_else(|| finding.inconclusive_reason());
                     self.violations.extend(finding.lost);
                 },
                 Err(error) => self.violations.push(format!("{error:#}")),
@@ -343,35 +346,36 @@ struct FaultReport<'a> {
     figures: std::collections::BTreeMap<String, downtime::RecoveryTimes>,
 }
 
-fn conclude(
+fn report_campaign(
     options: &Options,
     seed: u64,
     mut result: CampaignResult,
     events: &Events,
     folder: &std::path::Path,
 ) -> Result<ExitCode> {
-    let loaded: Vec<String> = (0..options.workers)
+    let loaded_devices: Vec<String> = (0..options.workers)
         .map(|n| device(n, options.devices))
         .collect();
-    let figures = downtime::recovery_times(events, &result.faults, &loaded, options.shards);
-    for (kind, figures) in &figures {
+    let recovery_times =
+        downtime::recovery_times(events, &result.faults, &loaded_devices, options.shards);
+    for (kind, recovery_times) in &recovery_times {
         println!(
             "{kind}: {} shards served again after p50 {} ms, p99 {} ms, max {} ms",
-            figures.shards, figures.p50, figures.p99, figures.max
+            recovery_times.shards, recovery_times.p50, recovery_times.p99, recovery_times.max
         );
     }
 
     let updates_in_faults = downtime::count_updates_during_faults(events, &result.faults);
-    let changed: usize = result.faults.iter().map(|fault| fault.changed).sum();
+    let changed_shards: usize = result.faults.iter().map(|fault| fault.changed).sum();
     let heal_time = result.faults.iter().map(|fault| fault.healed).max();
     println!(
-        "{updates_in_faults} updates succeeded during faults, {changed} shards changed owner or term, whole again within {} ms",
+        "{updates_in_faults} updates succeeded during faults, {changed_shards} shards changed owner or term, whole again within {} ms",
         heal_time.unwrap_or_default().as_millis()
     );
 
     let moves_owner =
         |kind: &Kind| matches!(kind, Kind::KillOwner | Kind::Isolate | Kind::KillMajority);
-    if options.faults.iter().any(moves_owner) && changed == 0 {
+    if options.faults.iter().any(moves_owner) && changed_shards == 0 {
         result.void_reason = Some("no shard ever changed its owner".to_owned());
     } else if updates_in_faults == 0 && !options.faults.iter().all(|kind| kind.blocks_all_writes())
     {
@@ -380,7 +384,7 @@ fn conclude(
 
     let report = FaultReport {
         faults: &result.faults,
-        figures,
+        figures: recovery_times,
     };
     fs::write(
         folder.join("faults.json"),
@@ -396,5 +400,5 @@ fn conclude(
         void: result.void_reason,
         verdict,
     }
-    .conclude(events, folder)
+    .print_and_save(events, folder)
 }

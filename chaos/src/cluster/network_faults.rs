@@ -48,20 +48,20 @@ pub(super) struct Impairment {
 
 impl Impairment {
     /// Selects up to 5% loss and 100 ms delay by the random number `draw`.
-    pub(super) fn mild(draw: usize) -> Self {
+    pub(super) fn mild(random_value: usize) -> Self {
         Self {
-            loss: part(1 + draw % 5),
+            loss: part(1 + random_value % 5),
             duplication: 0.01,
-            delay: millis(20 + draw / 5 % 5 * 15),
+            delay: millis(20 + random_value / 5 % 5 * 15),
             jitter: millis(20),
             rate: None,
         }
     }
 
     /// Selects heavy loss, high delay or low bandwidth.
-    pub(super) fn bad(draw: usize) -> Self {
-        let variation = draw / 3;
-        let (loss, delay, jitter, rate) = match draw % 3 {
+    pub(super) fn severe(random_value: usize) -> Self {
+        let variation = random_value / 3;
+        let (loss, delay, jitter, rate) = match random_value % 3 {
             0 => (6 + variation % 25, 50, 20, None),
             1 => (5, 150 + variation % 8 * 50, 200, None),
             _ => (1, 50, 20, Some(125_000)),
@@ -107,7 +107,7 @@ impl fmt::Display for Impairment {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PacketCounts {
-    pub(super) passed: u64,
+    pub(super) forwarded: u64,
     pub(super) lost: u64,
 }
 
@@ -183,15 +183,15 @@ impl Relay {
             EmulatedLink::new(queue, impairment, seed).work(&stopped)
         });
 
-        let this = Self {
+        let relay = Self {
             stop,
             thread: Some(thread),
         };
         if ready_receiver.recv().is_err() {
-            this.end()?;
+            relay.end()?;
             bail!("the packet queue did not open");
         }
-        Ok(this)
+        Ok(relay)
     }
 
     /// Releases the delayed packets and returns the counts.
@@ -311,7 +311,7 @@ impl EmulatedLink {
     fn set_verdict(&mut self, mut message: Message, verdict: Verdict) -> Result<()> {
         match verdict {
             Verdict::Drop => self.counts.lost += 1,
-            _ => self.counts.passed += 1,
+            _ => self.counts.forwarded += 1,
         }
         message.set_verdict(verdict);
         self.queue.verdict(message)?;
@@ -332,7 +332,7 @@ mod tests {
                 mild.delay + mild.jitter <= Duration::from_millis(100),
                 "{mild}"
             );
-            let bad = Impairment::bad(draw);
+            let bad = Impairment::severe(draw);
             assert!(bad.loss <= 0.3, "{bad}");
             assert!(bad.delay <= Duration::from_millis(500), "{bad}");
         }

@@ -107,7 +107,7 @@ impl Nodes {
             handles.push(NodeHandle::new(n, receiver, runtime));
         }
 
-        let mut this = Self {
+        let mut nodes = Self {
             running: launchers.iter().map(|_| None).collect(),
             launchers,
             endpoints,
@@ -123,18 +123,18 @@ impl Nodes {
             handles: NodeHandles::new(handles),
         };
 
-        this.launcher(0)?.init()?;
-        this.start_new_node(0).await?;
+        nodes.launcher(0)?.init()?;
+        nodes.start_new_node(0).await?;
         for n in 1..plan.nodes {
-            this.join(n).await?;
+            nodes.join(n).await?;
         }
-        this.wait_healthy(STARTUP_TIMEOUT).await?;
-        Ok(this)
+        nodes.wait_healthy(STARTUP_TIMEOUT).await?;
+        Ok(nodes)
     }
 
     /// Adds node `n` to the cluster. Its data directory must be empty.
     pub(super) async fn join(&mut self, n: usize) -> Result<()> {
-        let seed = self.witness()?;
+        let seed = self.first_live_node()?;
         let token = self.launcher(seed.node)?.token(seed.endpoints.http)?;
         let address = self.addresses.get(seed.node).context("no such node")?;
         self.launcher(n)?.join(address, &token)?;
@@ -154,7 +154,7 @@ impl Nodes {
     }
 
     /// Returns the first running member.
-    pub(super) fn witness(&self) -> Result<LiveNode> {
+    pub(super) fn first_live_node(&self) -> Result<LiveNode> {
         let mut live = self.handles.iter().filter_map(NodeHandle::live);
         live.find(|live_node| Some(live_node.node) != self.spare)
             .context("no node is running")
@@ -259,18 +259,18 @@ impl Nodes {
 
     /// All shards, as a node sees them.
     pub(super) async fn shards(&self) -> Result<Vec<Shard>> {
-        let witness = self.witness()?.node;
-        let response = self.get_json(witness, "/api/v1/cluster/shards").await?;
+        let live_node = self.first_live_node()?.node;
+        let response = self.get_json(live_node, "/api/v1/cluster/shards").await?;
         let items = response.get("items").and_then(Value::as_array);
 
         let parse_shard = |item: &Value| {
-            let number = |key: &str| item.get(key).and_then(Value::as_u64);
-            let node = |key: &str| self.ids.iter().position(|id| Some(*id) == number(key));
+            let get_number = |key: &str| item.get(key).and_then(Value::as_u64);
+            let find_node = |key: &str| self.ids.iter().position(|id| Some(*id) == get_number(key));
             Some(Shard {
-                id: u16::try_from(number("id")?).ok()?,
-                owner: node("owner"),
-                preferred: node("preferred"),
-                term: number("term").unwrap_or_default(),
+                id: u16::try_from(get_number("id")?).ok()?,
+                owner: find_node("owner"),
+                preferred: find_node("preferred"),
+                term: get_number("term").unwrap_or_default(),
             })
         };
         let shards = items.context("no list of shards")?.iter().map(parse_shard);

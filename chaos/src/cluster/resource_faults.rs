@@ -98,7 +98,7 @@ pub(super) async fn impair_network(
     for (n, relay) in relays.into_iter().enumerate() {
         let counts = relay.end()?;
         println!("   node {n}: {counts:?}");
-        if counts.passed == 0 && nodes.spare != Some(n) {
+        if counts.forwarded == 0 && nodes.spare != Some(n) {
             bail!("no packet of node {n} went through the weather");
         }
     }

@@ -111,7 +111,7 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     let endpoints: Endpoints = node.ports()?;
     let counts = Arc::new(Counts::default());
     let (stop, stopping) = watch::channel(false);
-    let neighbour = tokio::spawn(EchoClient::connect(endpoints.mqtt).await?.run(stopping));
+    let echo_client = tokio::spawn(EchoClient::connect(endpoints.mqtt).await?.run(stopping));
 
     // The first tenth warms up caches and pools. Memory growth is measured after it.
     send_mutated_packets(options, seed, options.packets / 10, endpoints.mqtt, &counts).await?;
@@ -128,13 +128,13 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     let kib_after = usage(node.id())?.resident / 1024;
 
     ensure!(
-        !neighbour.is_finished(),
+        !echo_client.is_finished(),
         "the neighbour was cut off: {:?}",
-        neighbour.await
+        echo_client.await
     );
-    let open = settled(endpoints.http).await?;
+    let open_connections = settled(endpoints.http).await?;
     stop.send_replace(true);
-    let echoes = neighbour.await??;
+    let echoes = echo_client.await??;
 
     let page = http::get(endpoints.http, "/metrics").await?.text();
     let malformed = metric(&page, "umbel_mqtt_malformed_total", "");
@@ -144,7 +144,7 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
         counts.connections.load(Ordering::Relaxed),
         started_at.elapsed().as_secs(),
     );
-    println!("neighbour: {echoes} messages there and back; connections left: {open}");
+    println!("neighbour: {echoes} messages there and back; connections left: {open_connections}");
     println!(
         "resident: {kib_before} KiB after a tenth, {kib_after} KiB at the end, with {} clients, {} sessions and {} retained \
          messages that the rubbish left behind",
@@ -161,9 +161,15 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
         !log.contains("panicked"),
         "something panicked; see node.log"
     );
-    let stuck = counts.stuck.load(Ordering::Relaxed);
-    ensure!(stuck == 0, "{stuck} connections stayed open");
-    ensure!(open <= 1.0, "{open} connections are left, one was expected");
+    let stuck_connections = counts.stuck.load(Ordering::Relaxed);
+    ensure!(
+        stuck_connections == 0,
+        "{stuck_connections} connections stayed open"
+    );
+    ensure!(
+        open_connections <= 1.0,
+        "{open_connections} connections are left, one was expected"
+    );
 
     ensure!(
         malformed > 0.0,
@@ -268,9 +274,9 @@ async fn settled(api: SocketAddr) -> Result<f64> {
     let started_at = Instant::now();
     loop {
         let page = http::get(api, "/metrics").await?.text();
-        let open = metric(&page, "umbel_mqtt_connections", "");
-        if open <= 1.0 || started_at.elapsed() > SETTLE_TIMEOUT {
-            return Ok(open);
+        let open_connections = metric(&page, "umbel_mqtt_connections", "");
+        if open_connections <= 1.0 || started_at.elapsed() > SETTLE_TIMEOUT {
+            return Ok(open_connections);
         }
         sleep(Duration::from_millis(100)).await;
     }

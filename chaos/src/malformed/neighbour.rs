@@ -23,16 +23,16 @@ pub(super) struct EchoClient(TcpStream);
 
 impl EchoClient {
     pub(super) async fn connect(broker: SocketAddr) -> Result<Self> {
-        let mut this = Self(TcpStream::connect(broker).await?);
-        this.0.set_nodelay(true)?;
-        this.0.write_all(&connect(Version::V4, NAME)).await?;
-        ensure!(this.packet().await? == [0x20, 2, 0, 0], "CONNACK");
+        let mut client = Self(TcpStream::connect(broker).await?);
+        client.0.set_nodelay(true)?;
+        client.0.write_all(&connect(Version::V4, NAME)).await?;
+        ensure!(client.packet().await? == [0x20, 2, 0, 0], "CONNACK");
         let mut subscribe = vec![0, 1];
         subscribe.extend(text(TOPIC));
         subscribe.push(0);
-        this.0.write_all(&framed(0x82, &subscribe)).await?;
-        ensure!(this.packet().await? == [0x90, 3, 0, 1, 0], "SUBACK");
-        Ok(this)
+        client.0.write_all(&framed(0x82, &subscribe)).await?;
+        ensure!(client.packet().await? == [0x90, 3, 0, 1, 0], "SUBACK");
+        Ok(client)
     }
 
     /// Publishes numbered messages to itself until stopped. Returns the number of echoes.

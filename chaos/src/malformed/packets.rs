@@ -148,10 +148,10 @@ fn mutate(bytes: &mut Vec<u8>, rng: &mut StdRng) {
             bytes.drain(index..end);
         },
         4 => {
-            let word = DICTIONARY.get(rng.random_range(0..DICTIONARY.len()));
+            let token = DICTIONARY.get(rng.random_range(0..DICTIONARY.len()));
             bytes.splice(
                 index..index,
-                word.into_iter().flat_map(|word| word.iter().copied()),
+                token.into_iter().flat_map(|token| token.iter().copied()),
             );
         },
         _ => {

@@ -15,8 +15,8 @@ const DETECTION: Duration = Duration::from_secs(1);
 
 pub(super) fn check(events: &Events, verdict: &mut Verdict) {
     for (index, connection) in events.connections.iter().enumerate() {
-        let mut later = events.connections.iter().skip(index + 1);
-        let next_connect = later
+        let mut later_connections = events.connections.iter().skip(index + 1);
+        let next_connect = later_connections
             .find(|next_connect| next_connect.device == connection.device)
             .map(|next_connect| next_connect.opened);
         let wills = events
@@ -25,11 +25,11 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
             .map_or(&[][..], Vec::as_slice);
         let presence = events.presence.get(&connection.device).copied();
 
-        let mut check = |rule, applies, holds| {
+        let mut check = |rule, is_applicable, is_satisfied| {
             verdict.check_if(
                 rule,
-                applies,
-                holds,
+                is_applicable,
+                is_satisfied,
                 &format_args!(
                     "{connection:?}, wills {wills:?}, next connect {next_connect:?}, {presence:?}"
                 ),
@@ -72,11 +72,11 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
 
 /// A late CONNECT counts as a reconnect within the grace period. Its own will then announces the device's absence.
 fn has_will_of_rival(events: &Events, connection: &DeviceConnection) -> bool {
-    let rivals = events
+    let competing_connects = events
         .failed_connects
         .iter()
         .filter(|(device, _)| connection.has_rival && *device == connection.device);
-    rivals
+    competing_connects
         .filter_map(|(_, number)| events.wills.get(number)?.first())
         .any(|at| *at > connection.opened)
 }
@@ -89,7 +89,7 @@ fn check_ending(
     next_connect: Option<Duration>,
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
-    let Some((ended_at, ending)) = connection.ended else {
+    let Some((ended_at, end_reason)) = connection.ended else {
         return;
     };
 
@@ -104,14 +104,17 @@ fn check_ending(
     let first_will = wills.first().copied();
     let last_will = wills.last().copied();
 
-    let is_ungraceful = matches!(ending, Ending::Drop | Ending::Silence | Ending::TakeOver);
+    let is_ungraceful = matches!(
+        end_reason,
+        Ending::Drop | Ending::Silence | Ending::TakeOver
+    );
     check(
         "G6 an ungraceful end has a will",
         is_ungraceful && is_reported,
         first_will.is_some(),
     );
 
-    let is_lost = next_connect.is_none() && (is_ungraceful || ending == Ending::GatewayCrash);
+    let is_lost = next_connect.is_none() && (is_ungraceful || end_reason == Ending::GatewayCrash);
     check(
         "G6 a device that stays away has a will",
         is_lost,
@@ -119,12 +122,12 @@ fn check_ending(
     );
     check(
         "G6 a DISCONNECT has no will",
-        ending == Ending::Disconnect && is_reported && !connection.has_rival,
+        end_reason == Ending::Disconnect && is_reported && !connection.has_rival,
         first_will.is_none(),
     );
 
     let before_crash = connection.opened..ended_at.saturating_sub(Duration::from_millis(20));
-    let has_reconnected = ending == Ending::GatewayCrash
+    let has_reconnected = end_reason == Ending::GatewayCrash
         && is_reachable(before_crash)
         && !connection.has_rival
         && next_connect
@@ -156,17 +159,17 @@ fn check_detection(
     next_connect: Option<Duration>,
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
-    let Some((ended_at, ending)) = connection.ended else {
+    let Some((ended_at, end_reason)) = connection.ended else {
         return;
     };
     let is_calm = |until| events.is_calm(ended_at..until);
     check(
         "G11 the gateway keeps a healthy connection",
         is_calm(ended_at) && !connection.has_rival,
-        ending != Ending::ClosedByGateway,
+        end_reason != Ending::ClosedByGateway,
     );
 
-    for (rule, expected_ending, since, detected) in [
+    for (rule, expected_reason, since, detected_at) in [
         (
             "G7 a closed socket is detected in time",
             Ending::Drop,
@@ -189,8 +192,8 @@ fn check_detection(
         let deadline = since.map(|since| since + DETECTION);
         check(
             rule,
-            ending == expected_ending && deadline.is_some_and(is_calm),
-            detected.is_some() && detected <= deadline,
+            end_reason == expected_reason && deadline.is_some_and(is_calm),
+            detected_at.is_some() && detected_at <= deadline,
         );
     }
 }

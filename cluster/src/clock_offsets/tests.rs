@@ -64,7 +64,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 async fn clock_skew_is_detected_and_cleared() {
     let net = MemoryNet::new();
     let (one, two) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
-    let agree = |node: &Node| matches!(node.offsets.all()[..], [found] if !found.differs);
+    let agree = |node: &Node| matches!(node.offsets.all()[..], [found] if !found.is_skewed);
     until("they agree", || agree(&one) && agree(&two)).await;
     assert_eq!(one.offsets.local_skew(), None);
 
@@ -123,10 +123,10 @@ fn outliers_and_slow_samples_do_not_indicate_skew() {
         }
         heard
     };
-    assert!(heard(&[(1_100, 20)]).differs);
-    assert!(!heard(&[(1_100, 400)]).differs, "it may be 0.9 s");
+    assert!(heard(&[(1_100, 20)]).is_skewed);
+    assert!(!heard(&[(1_100, 400)]).is_skewed, "it may be 0.9 s");
     let odd = heard(&[(0, 2), (0, 2), (9_000, 2), (0, 2)]);
-    assert!(!odd.differs);
+    assert!(!odd.is_skewed);
     assert_eq!(odd.median().unwrap().ahead_ms, 0);
     // Old samples are evicted.
     let mut many = heard(&[(60_000, 2); 9]);
@@ -135,7 +135,7 @@ fn outliers_and_slow_samples_do_not_indicate_skew() {
         many.add(heard(&[(10, 2)]).recent[0]);
     }
     many.update_skew(ME, OTHER);
-    assert!(!many.differs);
+    assert!(!many.is_skewed);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn the_clock_that_most_others_differ_from_is_the_wrong_one() {
                 node: NodeId(at as u64),
                 ahead_ms: clock - clocks[mine],
                 error: Duration::ZERO,
-                differs: (clock - clocks[mine]).abs() > 1000,
+                is_skewed: (clock - clocks[mine]).abs() > 1000,
             })
             .collect();
         local_skew(&offsets).map(|offset| offset.node.0)

@@ -74,17 +74,17 @@ pub(super) struct Core {
 
 impl Core {
     pub(super) fn new(
-        me: Identity,
+        identity: Identity,
         cluster: &str,
         keys: Keys,
         settings: Settings,
         seed: u64,
     ) -> Result<Self, RngError> {
         Ok(Self {
-            cipher: PacketCipher::new(cluster, me.node, me.boot, keys)?,
+            cipher: PacketCipher::new(cluster, identity.node, identity.boot, keys)?,
             filter: UpdateFilter::new(settings.settle_time),
             foca: Foca::new(
-                me,
+                identity,
                 settings.to_foca_config(),
                 SplitMix64::from_seed(seed),
                 Wire,
@@ -131,22 +131,22 @@ impl Core {
 
     /// Announces new addresses by renewing this node's identity.
     pub(super) fn moved(&mut self, link: SocketAddr, gossip: SocketAddr) {
-        let me = self.foca.identity();
-        if (me.link, me.gossip) == (link, gossip) {
+        let identity = self.foca.identity();
+        if (identity.link, identity.gossip) == (link, gossip) {
             return;
         }
 
-        let Some(renewed) = foca::Identity::renew(me) else {
+        let Some(renewed) = foca::Identity::renew(identity) else {
             return;
         };
-        let moved = Identity {
+        let new_identity = Identity {
             link,
             gossip,
             ..renewed
         };
 
         // The call fails only if the identity is unchanged.
-        drop(self.foca.change_identity(moved, &mut self.foca_out));
+        drop(self.foca.change_identity(new_identity, &mut self.foca_out));
         self.drain();
         self.greet_at = self.now;
     }
@@ -167,8 +167,8 @@ impl Core {
             Err(error) => {
                 if error == PacketError::Mirrored {
                     // An address in the list of seeds is this node's own.
-                    let me = self.foca.identity().node;
-                    self.remember_contact(from, me);
+                    let node_id = self.foca.identity().node;
+                    self.remember_contact(from, node_id);
                 }
                 return Err(error);
             },
@@ -177,14 +177,14 @@ impl Core {
         let content = wire::decode(content).map_err(|_error| PacketError::Content)?;
         match content {
             Content::Hello {
-                me: other,
+                me: peer_identity,
                 answer: wants_reply,
             } => {
-                let is_sender = (other.node, other.boot) == (sender, boot);
-                if !is_sender || wire::check(&other).is_err() {
+                let is_sender = (peer_identity.node, peer_identity.boot) == (sender, boot);
+                if !is_sender || wire::check(&peer_identity).is_err() {
                     return Err(PacketError::Content);
                 }
-                self.handle_hello(from, other, wants_reply);
+                self.handle_hello(from, peer_identity, wants_reply);
             },
             Content::Suspects(links) => {
                 for (link, seconds) in links {
@@ -233,7 +233,7 @@ impl Core {
 
         if now >= self.greet_at {
             self.greet_at = now + HELLO_INTERVAL;
-            self.greet();
+            self.send_hello_to_missing();
             self.spread_suspects();
         }
     }
@@ -264,14 +264,14 @@ impl Core {
     }
 
     fn spread_suspects(&mut self) {
-        let me = self.foca.identity().node;
+        let node_id = self.foca.identity().node;
         let mut addresses = Vec::new();
         // Members that are down are not listed, so a dead node has no suspected links.
         for member in self.foca.iter_members().map(foca::Member::id) {
             addresses.push(member.gossip);
             if self.unreachable.contains(&member.node) {
                 self.suspects
-                    .insert(Link::new(me, member.node), LIFETIME_SECONDS, self.now);
+                    .insert(Link::new(node_id, member.node), LIFETIME_SECONDS, self.now);
             }
         }
 
@@ -289,7 +289,7 @@ impl Core {
     }
 
     /// Sends a hello to contact addresses without a live member.
-    fn greet(&mut self) {
+    fn send_hello_to_missing(&mut self) {
         let mut live_nodes = BTreeSet::from([self.foca.identity().node]);
         let mut live_addresses = BTreeSet::from([self.foca.identity().gossip]);
         let mut missing = self.contacts.clone();
@@ -320,11 +320,11 @@ impl Core {
     }
 
     fn send_hello(&mut self, to: SocketAddr, wants_reply: bool) {
-        let me = self.foca.identity().clone();
+        let identity = self.foca.identity().clone();
         self.send(
             to,
             &Content::Hello {
-                me,
+                me: identity,
                 answer: wants_reply,
             },
         );
@@ -384,7 +384,7 @@ impl Core {
     fn handle_notification(&mut self, notification: &OwnedNotification<Identity>) {
         let event = match notification {
             OwnedNotification::MemberUp(id) => {
-                self.filter.appeared(id.node, self.now);
+                self.filter.record_appearance(id.node, self.now);
                 (MembershipEvent::Up, id.node)
             },
             OwnedNotification::MemberDown(id) => (MembershipEvent::Down, id.node),

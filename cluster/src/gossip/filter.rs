@@ -39,7 +39,7 @@ impl UpdateFilter {
     }
 
     /// Records that a member came up.
-    pub(super) fn appeared(&mut self, node: NodeId, now: Duration) {
+    pub(super) fn record_appearance(&mut self, node: NodeId, now: Duration) {
         let settle_time = self.settle_time;
         self.appeared_at.retain(|_, at| now < *at + settle_time);
         self.appeared_at.insert(node, now);

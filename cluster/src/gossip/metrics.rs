@@ -61,7 +61,7 @@ impl Meters {
         self.packets_out.increment(1);
     }
 
-    pub(super) fn noticed(&self, event: MembershipEvent) {
+    pub(super) fn count_membership_event(&self, event: MembershipEvent) {
         for (_, counter) in self.events.iter().filter(|(kind, _)| *kind == event) {
             counter.increment(1);
         }

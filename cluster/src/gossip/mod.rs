@@ -48,7 +48,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct GossipConfig {
     /// This node. A gossip address with port 0 is given the port that was bound.
-    pub me: Identity,
+    pub identity: Identity,
     pub bind: SocketAddr,
     /// Link addresses (`host:port`) of seed nodes. Names are resolved periodically.
     pub seeds: Vec<String>,
@@ -133,19 +133,19 @@ impl Gossip {
     pub async fn start(config: GossipConfig) -> Result<Self, GossipError> {
         let bind = config.bind;
         let bind_error = |source| GossipError::Bind { bind, source };
-        if config.me.zone.len() > ZONE_BYTES_MAX {
+        if config.identity.zone.len() > ZONE_BYTES_MAX {
             return Err(GossipError::Zone);
         }
 
         let socket = UdpSocket::bind(bind).await.map_err(bind_error)?;
         let local_addr = socket.local_addr().map_err(bind_error)?;
-        let mut me = config.me;
-        if me.gossip.port() == 0 {
-            me.gossip.set_port(local_addr.port());
+        let mut identity = config.identity;
+        if identity.gossip.port() == 0 {
+            identity.gossip.set_port(local_addr.port());
         }
 
         let core = core::Core::new(
-            me,
+            identity,
             &config.cluster_id,
             config.keys,
             config.settings,

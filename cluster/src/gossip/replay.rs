@@ -36,19 +36,21 @@ impl ReplayWindow {
     }
 
     fn marked(&self, number: u64) -> bool {
-        let (word, bit) = place(number);
-        self.seen.get(word).is_some_and(|seen| seen & bit != 0)
+        let (word_index, mask) = word_index_and_mask(number);
+        self.seen
+            .get(word_index)
+            .is_some_and(|bits| bits & mask != 0)
     }
 
     fn mark(&mut self, number: u64, is_seen: bool) {
-        let (word, bit) = place(number);
-        if let Some(seen) = self.seen.get_mut(word) {
-            *seen = if is_seen { *seen | bit } else { *seen & !bit };
+        let (word_index, mask) = word_index_and_mask(number);
+        if let Some(bits) = self.seen.get_mut(word_index) {
+            *bits = if is_seen { *bits | mask } else { *bits & !mask };
         }
     }
 }
 
-fn place(number: u64) -> (usize, u64) {
+fn word_index_and_mask(number: u64) -> (usize, u64) {
     let slot = number % SPAN;
     (
         usize::try_from(slot / 64).unwrap_or(usize::MAX),

@@ -34,9 +34,9 @@ impl rand_core::TryRng for SplitMix64 {
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         for chunk in bytes.chunks_mut(8) {
-            let draw = self.draw().to_le_bytes();
-            for (byte, drawn) in chunk.iter_mut().zip(draw) {
-                *byte = drawn;
+            let random_bytes = self.draw().to_le_bytes();
+            for (byte, value) in chunk.iter_mut().zip(random_bytes) {
+                *byte = value;
             }
         }
         Ok(())

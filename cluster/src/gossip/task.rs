@@ -84,7 +84,7 @@ impl GossipDriver {
             return;
         }
         for (event, node) in effects.events {
-            self.meters.noticed(event);
+            self.meters.count_membership_event(event);
             match event {
                 MembershipEvent::Up => info!(node = node.0, "gossip: node is up"),
                 MembershipEvent::Down => warn!(node = node.0, "gossip: node is down"),

@@ -83,7 +83,12 @@ impl Dispatch {
     }
 
     /// Passes a notification to its handler. Returns `false` if there is none or it panicked.
-    pub(super) fn notice(&self, from: NodeId, service: Service, body: Bytes) -> bool {
+    pub(super) fn dispatch_notification(
+        &self,
+        from: NodeId,
+        service: Service,
+        body: Bytes,
+    ) -> bool {
         let Some(handler) = self.handler(service) else {
             return false;
         };

@@ -214,8 +214,8 @@ async fn send_request(
 
 async fn read(reader: &mut (impl AsyncRead + Unpin), limit: usize) -> std::io::Result<Bytes> {
     let length = reader.read_u32_le().await?;
-    let fits = usize::try_from(length).is_ok_and(|length| length <= limit);
-    if !fits {
+    let is_within_limit = usize::try_from(length).is_ok_and(|length| length <= limit);
+    if !is_within_limit {
         let message = format!("a message of {length} bytes is too long");
         return Err(std::io::Error::new(
             std::io::ErrorKind::InvalidData,

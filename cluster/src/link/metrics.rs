@@ -108,7 +108,7 @@ pub(super) struct Meters {
     writes: (Counter, AtomicU64),
     pub(super) queued: Gauge,
     pub(super) connected: Gauge,
-    pub(super) ups: Counter,
+    pub(super) links_established: Counter,
     busy: [Counter; Service::ALL.len()],
     refused: [(Counter, AtomicU64); RejectReason::ALL.len()],
 }
@@ -124,7 +124,7 @@ impl Meters {
             writes: (counter!(WRITES), AtomicU64::new(0)),
             queued: gauge!(QUEUED),
             connected: gauge!(CONNECTED),
-            ups: counter!(UPS),
+            links_established: counter!(UPS),
             busy: Service::ALL.map(|service| counter!(BUSY, "service" => service.to_string())),
             refused: RejectReason::ALL.map(|reason| {
                 let counter = counter!(REFUSED, "reason" => reason.name());
@@ -134,7 +134,7 @@ impl Meters {
     }
 
     /// Counts writes to sockets.
-    pub(super) fn wrote(&self, writes: u64) {
+    pub(super) fn count_writes(&self, writes: u64) {
         self.writes.0.increment(writes);
         self.writes.1.fetch_add(writes, Ordering::Relaxed);
     }
@@ -161,7 +161,7 @@ impl Meters {
     }
 
     /// Number of connections that failed for `reason`.
-    pub(super) fn refusals(&self, reason: RejectReason) -> u64 {
+    pub(super) fn rejection_count(&self, reason: RejectReason) -> u64 {
         let count = self.refused.get(reason as usize);
         count.map_or(0, |(_, count)| count.load(Ordering::Relaxed))
     }

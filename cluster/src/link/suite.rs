@@ -75,17 +75,17 @@ pub(super) struct Recorder {
     entries: Mutex<Vec<Bytes>>,
     written: Notify,
     /// Requests block while this is `false`.
-    open: watch::Sender<bool>,
+    is_unblocked: watch::Sender<bool>,
     running: AtomicUsize,
     running_max: AtomicUsize,
 }
 
 impl Recorder {
-    pub(super) fn new(open: bool) -> Arc<Self> {
+    pub(super) fn new(is_unblocked: bool) -> Arc<Self> {
         Arc::new(Self {
             entries: Mutex::default(),
             written: Notify::new(),
-            open: watch::Sender::new(open),
+            is_unblocked: watch::Sender::new(is_unblocked),
             running: AtomicUsize::new(0),
             running_max: AtomicUsize::new(0),
         })
@@ -97,11 +97,11 @@ impl Recorder {
     }
 
     pub(super) fn release(&self) {
-        self.open.send_replace(true);
+        self.is_unblocked.send_replace(true);
     }
 
     pub(super) async fn wait_for_entries(&self, count: usize) -> Vec<Bytes> {
-        let reached = async {
+        let wait_for_count = async {
             loop {
                 let written = self.written.notified();
                 let entries = self.entries.lock().clone();
@@ -111,7 +111,7 @@ impl Recorder {
                 written.await;
             }
         };
-        timeout(TEST_TIMEOUT, reached)
+        timeout(TEST_TIMEOUT, wait_for_count)
             .await
             .expect("entries in time")
     }
@@ -133,7 +133,13 @@ impl Handler for RecordingHandler {
 
             let running = recorder.running.fetch_add(1, Ordering::SeqCst) + 1;
             recorder.running_max.fetch_max(running, Ordering::SeqCst);
-            drop(recorder.open.subscribe().wait_for(|open| *open).await);
+            drop(
+                recorder
+                    .is_unblocked
+                    .subscribe()
+                    .wait_for(|is_unblocked| *is_unblocked)
+                    .await,
+            );
             recorder.running.fetch_sub(1, Ordering::SeqCst);
             Ok(body)
         })
@@ -144,7 +150,7 @@ impl Handler for RecordingHandler {
     }
 }
 
-pub(super) fn quick() -> Timing {
+pub(super) fn short_timeouts() -> Timing {
     Timing {
         silence_timeout: Duration::from_millis(400),
         gone_after: Duration::from_millis(1200),
@@ -175,9 +181,9 @@ pub(super) async fn wait_for_peer(
 pub(super) async fn wait_for_reach(
     node: &impl Transport,
     peer: NodeId,
-    reach: Reachability,
+    reachability: Reachability,
 ) -> Peer {
-    wait_for_peer(node, peer, |p| p.reachability == reach).await
+    wait_for_peer(node, peer, |p| p.reachability == reachability).await
 }
 
 fn text(content: &str) -> Bytes {
@@ -198,7 +204,7 @@ pub(super) async fn pair<W: TestNetwork>(
     limits: Limits,
     recorder: &Arc<Recorder>,
 ) -> (W, Arc<W::Node>, Arc<W::Node>) {
-    let mut network = W::new(limits, quick()).await;
+    let mut network = W::new(limits, short_timeouts()).await;
     let a = network.node(A, Boot(1)).await;
     let b = network.node(B, Boot(1)).await;
     for service in Service::ALL {
@@ -210,7 +216,7 @@ pub(super) async fn pair<W: TestNetwork>(
     (network, a, b)
 }
 
-async fn what_is_sent_through_one_service_arrives_in_order<W: TestNetwork>() {
+async fn messages_of_one_service_arrive_in_order<W: TestNetwork>() {
     let recorder = Recorder::new(true);
     let (_network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
 
@@ -233,7 +239,7 @@ async fn what_is_sent_through_one_service_arrives_in_order<W: TestNetwork>() {
     }
 }
 
-async fn answers_overtake_each_other<W: TestNetwork>() {
+async fn responses_may_arrive_out_of_order<W: TestNetwork>() {
     let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(false)).await;
     let blocked = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
     assert!(matches!(
@@ -281,7 +287,7 @@ async fn a_deadline_that_passes_leaves_the_outcome_unknown<W: TestNetwork>() {
     recorder.wait_for_entries(1).await;
 }
 
-async fn nothing_is_sent_to_who_is_not_connected<W: TestNetwork>() {
+async fn sending_to_a_disconnected_peer_fails<W: TestNetwork>() {
     let recorder = Recorder::new(true);
     let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
     let to_unknown = send_request(&*a, NodeId(77), Service::Fleet, "hello").await;
@@ -373,7 +379,7 @@ async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: TestNetwork>() {
     assert_eq!(recorder.entries.lock().len(), 1);
 }
 
-async fn a_crash_leaves_what_is_under_way_unknown_and_ends_in_gone<W: TestNetwork>() {
+async fn crash_leaves_in_flight_requests_unknown_and_peer_gone<W: TestNetwork>() {
     let recorder = Recorder::new(false);
     let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
     let response = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
@@ -530,17 +536,17 @@ macro_rules! suites {
 }
 
 suites!((
-    what_is_sent_through_one_service_arrives_in_order,
-    answers_overtake_each_other,
+    messages_of_one_service_arrive_in_order,
+    responses_may_arrive_out_of_order,
     a_refusal_brings_the_handlers_words,
     a_service_without_a_handler_rejects_requests,
     a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive,
     a_deadline_that_passes_leaves_the_outcome_unknown,
-    nothing_is_sent_to_who_is_not_connected,
+    sending_to_a_disconnected_peer_fails,
     a_full_queue_is_busy_at_once_and_other_services_are_not,
     waiting_bytes_are_bounded,
     a_body_above_the_limit_is_refused_before_it_is_sent,
-    a_crash_leaves_what_is_under_way_unknown_and_ends_in_gone,
+    crash_leaves_in_flight_requests_unknown_and_peer_gone,
     a_restarted_peer_is_seen_with_its_new_boot,
     a_one_way_cut_takes_both_directions_down_and_heals,
     a_short_stall_loses_nothing,

@@ -116,14 +116,14 @@ impl TlsConfigs {
     pub(super) fn new(
         credentials: &Credentials,
         cluster_id: &str,
-        me: NodeId,
+        node_id: NodeId,
     ) -> Result<Self, CredentialsError> {
         check_cluster_id(cluster_id)?;
-        let certified = extract_node_id(&credentials.chain, cluster_id)?;
-        if certified != me {
+        let certified_id = extract_node_id(&credentials.chain, cluster_id)?;
+        if certified_id != node_id {
             return Err(NodeCertificateError::Other {
-                found: certified,
-                wanted: me,
+                found: certified_id,
+                wanted: node_id,
             }
             .into());
         }
@@ -134,12 +134,12 @@ impl TlsConfigs {
             roots.add(ca.clone())?;
         }
         let roots = Arc::new(roots);
-        let key = || credentials.key.clone_key();
+        let clone_key = || credentials.key.clone_key();
 
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(Arc::clone(&roots))
-            .with_client_auth_cert(credentials.chain.clone(), key())?;
+            .with_client_auth_cert(credentials.chain.clone(), clone_key())?;
         client.alpn_protocols = vec![ALPN_LINK.to_vec()];
         client.resumption = Resumption::disabled();
 
@@ -155,7 +155,7 @@ impl TlsConfigs {
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(credentials.chain.clone(), key())?;
+            .with_single_cert(credentials.chain.clone(), clone_key())?;
 
         Ok(Self {
             client: Arc::new(client),

@@ -100,8 +100,8 @@ impl Inner {
 
     /// Picks this node if it leads, else the presumed leader, else the peers round-robin.
     fn pick_target(&self, hint: Option<NodeId>, attempt: usize) -> Option<NodeId> {
-        if self.leads() {
-            return Some(self.me);
+        if self.is_meta_leader() {
+            return Some(self.node_id);
         }
 
         let known_leader = || {
@@ -127,7 +127,7 @@ impl Inner {
     }
 
     async fn attempt(self: &Arc<Self>, target: NodeId, request: &MetaRequest) -> Attempt {
-        let response = if target == self.me {
+        let response = if target == self.node_id {
             self.decide(request).await
         } else {
             match self.call(target, request, ATTEMPT_TIMEOUT).await {

@@ -97,7 +97,7 @@ async fn run(inner: Arc<Inner>) {
 
         if map.oldest_release() >= Release::V0_4 {
             let mut nodes = suspects(&inner, &tracker, round);
-            nodes.retain(|node| *node != inner.me && map.nodes.contains_key(node));
+            nodes.retain(|node| *node != inner.node_id && map.nodes.contains_key(node));
             let reports =
                 join_all(nodes.iter().map(|node| find_report(&inner, *node, round))).await;
             for (node, report) in nodes.into_iter().zip(reports) {
@@ -122,9 +122,9 @@ async fn run(inner: Arc<Inner>) {
             let owner = inner.nodes.owner(**shard);
             owner.is_some_and(|owner| !own_report.unreachable.contains(&owner.node))
         }));
-        check.reports.insert(inner.me, own_report);
+        check.reports.insert(inner.node_id, own_report);
 
-        publish(&inner.links, tracker.record(inner.me, &map, &check));
+        publish(&inner.links, tracker.record(inner.node_id, &map, &check));
     }
 }
 
@@ -138,7 +138,7 @@ fn suspects(inner: &Inner, tracker: &LinkTracker, round: usize) -> BTreeSet<Node
     let mut links = std::mem::take(&mut *inner.links.relayed.lock());
     links.extend(inner.links.hints.lock().iter());
     links.extend(tracker.suspects());
-    let mut nodes: BTreeSet<NodeId> = links.into_iter().flat_map(Link::ends).collect();
+    let mut nodes: BTreeSet<NodeId> = links.into_iter().flat_map(Link::endpoints).collect();
     if round.is_multiple_of(FALLBACK_CHECKS) {
         nodes.extend(unreachable);
     }
@@ -152,10 +152,11 @@ fn is_linked(inner: &Inner, peer: &Peer) -> bool {
 fn local_report(inner: &Inner) -> LinkReport {
     let peers = inner.nodes.peers().into_iter();
     let unreachable = peers.filter(|peer| !is_linked(inner, peer));
-    let owns = |shard: &ShardId| *shard != ShardId::META && inner.groups.term(*shard).is_some();
+    let owns_shard =
+        |shard: &ShardId| *shard != ShardId::META && inner.groups.term(*shard).is_some();
     LinkReport {
         unreachable: unreachable.map(|peer| peer.node).collect(),
-        owns_shards: inner.groups.hosted().iter().any(owns),
+        owns_shards: inner.groups.hosted().iter().any(owns_shard),
     }
 }
 
@@ -205,14 +206,14 @@ fn publish(links: &Links, status: LinkStatus) {
     for [node, peer] in status
         .cuts
         .difference(&previous.cuts)
-        .map(|link| link.ends())
+        .map(|link| link.endpoints())
     {
         tracing::warn!(%node, %peer, "the link between two running nodes is cut: check firewalls and routes");
     }
     for [node, peer] in previous
         .cuts
         .difference(&status.cuts)
-        .map(|link| link.ends())
+        .map(|link| link.endpoints())
     {
         tracing::info!(%node, %peer, "a link no longer counts as cut");
     }
@@ -230,7 +231,7 @@ impl Handler for Responder {
         Box::pin(async move {
             let inner = inner.ok_or_else(|| "the node is stopping".to_owned())?;
             let subject: NodeId = wire::decode(&body).map_err(|error| error.to_string())?;
-            if subject == inner.me {
+            if subject == inner.node_id {
                 return Ok(wire::encode(&Probe::Report(local_report(&inner))));
             }
 

@@ -197,7 +197,7 @@ async fn send_order(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence
         None
     };
 
-    let response = if to == inner.me {
+    let response = if to == inner.node_id {
         Ok(inner.execute_order(fence, shard, order).await)
     } else {
         let request = MetaRequest::Order {
@@ -296,8 +296,8 @@ pub(super) async fn observe(
     tracker: &mut StabilityTracker,
 ) -> Observed {
     let peers = inner.transport.peers().borrow().clone();
-    let up = |node: NodeId| {
-        node == inner.me
+    let is_up = |node: NodeId| {
+        node == inner.node_id
             || peers
                 .iter()
                 .any(|peer| peer.node == node && peer.reachability == Reachability::Connected)
@@ -305,10 +305,10 @@ pub(super) async fn observe(
     let members: Vec<NodeId> = map.members().map(|(id, _)| id).collect();
 
     let mut requests = JoinSet::new();
-    for node in members.iter().copied().filter(|node| up(*node)) {
+    for node in members.iter().copied().filter(|node| is_up(*node)) {
         let inner = Arc::clone(inner);
         requests.spawn(async move {
-            if node == inner.me {
+            if node == inner.node_id {
                 return (node, Some(inner.node_report()));
             }
             match inner
@@ -329,19 +329,19 @@ pub(super) async fn observe(
     }
 
     let now = Instant::now();
-    let unfit = unfit(&reports);
+    let unhealthy = unhealthy_nodes(&reports);
     let mut observed = Observed {
         cut_links: inner.links.status.borrow().cuts_for_placement(map),
         ..Observed::default()
     };
     for node in members {
-        let up = up(node);
+        let is_up = is_up(node);
         let report = reports.get(&node);
         let observation = ObservedNode {
-            up,
-            unchanged_for: tracker.node(node, up, now),
+            up: is_up,
+            unchanged_for: tracker.node(node, is_up, now),
             hosted: report.map(|report| report.hosted.clone()),
-            is_unhealthy: unfit.contains(&node),
+            is_unhealthy: unhealthy.contains(&node),
         };
         observed.nodes.insert(node, observation);
     }
@@ -384,18 +384,18 @@ fn leaders(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<ShardId, (NodeId,
 
 /// Returns the nodes that should own no shards: their disk is full, or slow and much slower than
 /// the others. Moving shards does not help if all disks are slow.
-fn unfit(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeSet<NodeId> {
-    let is_unfit = |node: &NodeId, report: &NodeReport| {
+fn unhealthy_nodes(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeSet<NodeId> {
+    let is_unhealthy = |node: &NodeId, report: &NodeReport| {
         let others = reports.iter().filter(|(other, _)| *other != node);
         let mut others: Vec<u64> = others.map(|(_, other)| other.sync_ms).collect();
         others.sort_unstable();
         let median = others.get(others.len() / 2).copied().unwrap_or_default();
         report.full || (report.slow && report.sync_ms >= median.saturating_mul(SLOW_DISK_FACTOR))
     };
-    let unfit = reports
+    let unhealthy = reports
         .iter()
-        .filter(|(node, report)| is_unfit(node, report));
-    unfit.map(|(node, _)| *node).collect()
+        .filter(|(node, report)| is_unhealthy(node, report));
+    unhealthy.map(|(node, _)| *node).collect()
 }
 
 /// Sets the placement gauges. Non-leaders report 0, so the maximum over all nodes is correct.
@@ -542,7 +542,7 @@ mod tests {
         };
         let among = |disks: [NodeReport; 3]| {
             let held = (1..).map(NodeId).zip(disks).collect();
-            let unfit = unfit(&held).into_iter().map(|node| node.0);
+            let unfit = unhealthy_nodes(&held).into_iter().map(|node| node.0);
             unfit.collect::<Vec<u64>>()
         };
         let nobody: [u64; 0] = [];

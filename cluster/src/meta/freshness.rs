@@ -75,12 +75,12 @@ impl Progress {
         let revocations = RevocationStore::for_cluster(inner);
         let catalog = *catalog.watch().borrow();
         let revocations = *revocations.watch().borrow();
-        let leads = |shard: &ShardId| inner.groups.term(*shard).is_some();
+        let is_leader_of = |shard: &ShardId| inner.groups.term(*shard).is_some();
         Self {
             catalog,
             revocations,
             leads_meta: term.is_some() && inner.groups.term(ShardId::META) == term,
-            leads_shard: inner.groups.hosted().iter().any(leads),
+            leads_shard: inner.groups.hosted().iter().any(is_leader_of),
         }
     }
 
@@ -246,7 +246,7 @@ async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
     // Nodes of older releases do not answer, so there is no lease until all are updated.
     merged.leads_meta |= map.oldest_release() < Release::V0_3;
     let leader = inner.groups.leader(ShardId::META);
-    if let Some(leader) = leader.filter(|leader| !merged.leads_meta && *leader != inner.me)
+    if let Some(leader) = leader.filter(|leader| !merged.leads_meta && *leader != inner.node_id)
         && let Some(response) = fetch_progress(inner, leader, SHORT_TIMEOUT).await
     {
         merged = merged.merge(response);

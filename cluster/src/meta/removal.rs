@@ -27,7 +27,7 @@ impl Inner {
         let mut connected = peers
             .iter()
             .filter(|peer| peer.reachability == Reachability::Connected);
-        if node == self.me || connected.any(|peer| peer.node == node) {
+        if node == self.node_id || connected.any(|peer| peer.node == node) {
             return Some(MetaResponse::Failed(format!(
                 "node {node} has the same name and is running: give the new node another host name or `cluster.node_name`"
             )));

@@ -38,7 +38,7 @@ impl Meta {
 impl Inner {
     /// A node of an older release rejects the request.
     async fn request_survey(&self, node: NodeId) -> Option<(NodeId, Survey)> {
-        if node == self.me {
+        if node == self.node_id {
             return Some((node, self.survey()));
         }
         match self.call(node, &MetaRequest::Survey, SURVEY_TIMEOUT).await {
@@ -88,7 +88,7 @@ impl Inner {
         let pending = map
             .repairs
             .pending(shard)
-            .filter(|rebuild| rebuild.term == term && rebuild.source == self.me);
+            .filter(|rebuild| rebuild.term == term && rebuild.source == self.node_id);
         let (Some(&rebuild), Some(identity)) = (pending, map.identity) else {
             return Err("this node's map has no such pending rebuild".to_owned());
         };

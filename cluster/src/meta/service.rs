@@ -100,7 +100,7 @@ pub struct Meta {
 }
 
 pub(super) struct Inner {
-    pub(super) me: NodeId,
+    pub(super) node_id: NodeId,
     pub(super) groups: Arc<dyn Groups>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) nodes: Arc<dyn Nodes>,
@@ -146,7 +146,7 @@ impl Meta {
         let clock = Arc::clone(&config.clock);
         let revocations = revocations::RevocationService::start(Arc::clone(&groups), clock)?;
         let inner = Arc::new(Inner {
-            me: nodes.me(),
+            node_id: nodes.me(),
             groups,
             transport,
             nodes,
@@ -188,9 +188,9 @@ impl Meta {
 
     /// Resolves when this node has a map of a cluster it belongs to.
     pub async fn ready(&self) {
-        let me = self.inner.me;
+        let node_id = self.inner.node_id;
         let mut map = self.watch();
-        let joined = map.wait_for(|map| map.nodes.get(&me).is_some_and(Node::is_member));
+        let joined = map.wait_for(|map| map.nodes.get(&node_id).is_some_and(Node::is_member));
         // The sender lives as long as this does.
         drop(joined.await);
     }
@@ -295,7 +295,7 @@ impl Inner {
     /// Only a sender's own report is forwarded, so there is at most one hop.
     async fn forward_report(&self, from: NodeId, leader: NodeId, request: Request) -> MetaResponse {
         let is_own = matches!(&request.command, Command::Report { node, .. } if *node == from);
-        if !is_own || leader == from || leader == self.me {
+        if !is_own || leader == from || leader == self.node_id {
             return MetaResponse::NotLeader(Some(leader));
         }
 
@@ -309,7 +309,7 @@ impl Inner {
         }
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_meta_leader(&self) -> bool {
         self.groups.term(ShardId::META).is_some()
     }
 
@@ -375,7 +375,7 @@ async fn register_node(inner: Arc<Inner>) {
             Some(init) if map.identity.is_none() => Command::Init(Box::new(init.clone())),
             // Report even without a map, because a new node gets its replica only after reporting.
             _ => Command::Report {
-                node: inner.me,
+                node: inner.node_id,
                 addresses: own_addresses,
                 version: version.to_owned(),
             },
@@ -416,7 +416,7 @@ fn is_registered(
     own_addresses: &Addresses,
     version: &str,
 ) -> bool {
-    map.nodes.get(&inner.me).is_some_and(|node| {
+    map.nodes.get(&inner.node_id).is_some_and(|node| {
         node.state != NodeState::Joining
             && node.profile.addresses == *own_addresses
             && node.profile.version == version

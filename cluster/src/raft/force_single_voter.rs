@@ -30,7 +30,7 @@ pub struct RecoveryReport {
     /// Shards without a local replica. They start empty.
     pub missing: Vec<ShardId>,
     /// Shards whose replica had not yet caught up with its owner.
-    pub behind: Vec<ShardId>,
+    pub lagging: Vec<ShardId>,
     /// Unreadable replicas and their errors. They are left unchanged and are not served.
     pub damaged: Vec<(ShardId, String)>,
 }
@@ -57,12 +57,12 @@ impl From<Damage> for ClaimError {
 pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Result<(), String> {
     let shard = ShardId::META;
     let group = GroupId(u64::from(shard.0));
-    let open = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
+    let open_store = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
 
     let try_recover = || {
-        let mut store = open()?;
+        let mut store = open_store()?;
         if let InstallStatus::Installed = finish_install(shard, state, log.as_ref(), &store)? {
-            store = open()?;
+            store = open_store()?;
         }
         if store.last().is_none() {
             return Err(Damage::new("there is none".to_owned()));
@@ -97,7 +97,7 @@ pub async fn force_sole_voter(
         let start_error = |reason| StartError::Task(format!("shard {shard}: {reason}"));
         match claim(log, state, node, shard).await {
             Ok(ReplicaCondition::None) => report.missing.push(shard),
-            Ok(ReplicaCondition::Behind) => report.behind.push(shard),
+            Ok(ReplicaCondition::Behind) => report.lagging.push(shard),
             Ok(ReplicaCondition::Whole) => {},
             Err(ClaimError::Damaged(reason)) if shard != ShardId::META => {
                 report.damaged.push((shard, reason));
@@ -131,16 +131,16 @@ async fn claim(
     shard: ShardId,
 ) -> Result<ReplicaCondition, ClaimError> {
     let group = GroupId(u64::from(shard.0));
-    let open = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
-    let mut store = open()?;
+    let open_store = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
+    let mut store = open_store()?;
     // Finish an interrupted snapshot install now. Otherwise the next start would overwrite the
     // entry written below.
     let install_status = finish_install(shard, state, log.as_ref(), &store);
     if matches!(install_status?, InstallStatus::Installed) {
-        store = open()?;
+        store = open_store()?;
     }
 
-    let on_probation = match log.meta(group, Meta::Probation) {
+    let is_on_probation = match log.meta(group, Meta::Probation) {
         Some(bytes) => {
             let decoded = codec::decode_meta("probation", &bytes);
             decoded.map_err(|error| ClaimError::Damaged(error.to_string()))?
@@ -148,8 +148,8 @@ async fn claim(
         None => false,
     };
     let Some(last) = store.last() else {
-        let stored = probation::store_probation(log.as_ref(), shard, false).await;
-        stored.map_err(ClaimError::Log)?;
+        let store_result = probation::store_probation(log.as_ref(), shard, false).await;
+        store_result.map_err(ClaimError::Log)?;
         return Ok(ReplicaCondition::None);
     };
 
@@ -168,12 +168,12 @@ async fn claim(
         payload: EntryPayload::Membership(membership),
     };
     let bytes = types::encode_entry(&entry).map_err(|error| failed(&error))?;
-    let appended = append(log.as_ref(), group, last.index + 1, bytes.into()).await;
-    appended.map_err(ClaimError::Log)?;
+    let append_result = append(log.as_ref(), group, last.index + 1, bytes.into()).await;
+    append_result.map_err(ClaimError::Log)?;
 
-    if on_probation {
-        let stored = probation::store_probation(log.as_ref(), shard, false).await;
-        stored.map_err(ClaimError::Log)?;
+    if is_on_probation {
+        let store_result = probation::store_probation(log.as_ref(), shard, false).await;
+        store_result.map_err(ClaimError::Log)?;
         return Ok(ReplicaCondition::Behind);
     }
     Ok(ReplicaCondition::Whole)

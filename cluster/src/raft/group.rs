@@ -160,7 +160,7 @@ impl Group {
         Box::pin(async move {
             let node = deps.config.node.0;
             let id = GroupId(u64::from(shard.0));
-            let opening = Opening {
+            let open_params = Opening {
                 shard,
                 node,
                 log: Arc::clone(&deps.log),
@@ -176,9 +176,9 @@ impl Group {
                 store,
                 machine,
                 had_leader,
-                probation,
-                sole_voter,
-            } = umbel_storage::spawn_blocking(move || opening.open())
+                probation: is_on_probation,
+                sole_voter: is_sole_voter,
+            } = umbel_storage::spawn_blocking(move || open_params.open())
                 .await
                 .map_err(|error| Damage::new(format!("recovery ended: {error}")))??;
 
@@ -203,7 +203,7 @@ impl Group {
             let server_metrics = raft.server_metrics();
             watch_leadership(mux.as_ref(), server_metrics.clone());
 
-            let must_block_votes = had_leader && !sole_voter;
+            let must_block_votes = had_leader && !is_sole_voter;
             let vote_blocked_until =
                 must_block_votes.then(|| BootInstant::now().plus(config.election_max));
             let mut group = Self {
@@ -213,7 +213,7 @@ impl Group {
                 machine,
                 server_metrics,
                 log,
-                is_sole_voter: sole_voter,
+                is_sole_voter,
                 common,
                 config,
                 lease,
@@ -226,7 +226,7 @@ impl Group {
                 append_permits: Semaphore::new(rpc_handler::APPENDS_MAX),
                 vote_permits: Semaphore::new(rpc_handler::VOTES_MAX),
                 fenced: AtomicBool::new(false),
-                probation: AtomicBool::new(probation),
+                probation: AtomicBool::new(is_on_probation),
                 write_lock: AsyncMutex::new(()),
                 overdue: Mutex::default(),
                 change_lock: AsyncMutex::new(()),
@@ -286,7 +286,7 @@ impl Group {
     }
 
     /// Returns `true` if this node is the leader and has not yielded, regardless of the lease.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_active_leader(&self) -> bool {
         let server = self.server_metrics.borrow();
         server.state == ServerState::Leader
             && !self.lease.is_yielded(server.vote.leader_id)
@@ -425,7 +425,7 @@ fn watch_leadership(
         let poll_rate = Arc::clone(mux.poll_rate());
         tokio::spawn(critical("raft_state_watcher", async move {
             while server.changed().await.is_ok() {
-                poll_rate.boost();
+                poll_rate.start_fast_polling();
             }
         }));
     }

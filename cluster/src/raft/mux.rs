@@ -449,7 +449,7 @@ async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
             .collect();
 
         let Some(mux) = mux.upgrade() else { return };
-        mux.poll_rate.boost();
+        mux.poll_rate.start_fast_polling();
         if !down.is_empty() {
             mux.fail_pending(CallError::NotConnected, |_, call| down.contains(&call.peer));
         }

@@ -65,9 +65,9 @@ impl Rebuilder {
         let node = self.deps.config.node.0;
         let log = self.deps.log.as_ref();
         // After a crash, this node must know of the ban before it meets a lost node.
-        self.blocking(|this| {
-            this.deps.state.flush();
-            Ok(this.deps.state.checkpoint(ShardId::META)?)
+        self.blocking(|rebuilder| {
+            rebuilder.deps.state.flush();
+            Ok(rebuilder.deps.state.checkpoint(ShardId::META)?)
         })
         .await?;
 
@@ -90,7 +90,7 @@ impl Rebuilder {
         let versions_to_skip = self.blocking(Self::versions_to_skip).await?;
         let mut writes = match self.resume_key()? {
             Some(after) => {
-                self.blocking(move |this| this.raise_shadows(&after, versions_to_skip))
+                self.blocking(move |rebuilder| rebuilder.raise_shadows(&after, versions_to_skip))
                     .await?
             },
             None => vec![
@@ -107,7 +107,7 @@ impl Rebuilder {
                 .await?;
             id.index += 1;
             writes = self
-                .blocking(move |this| this.raise_shadows(&after, versions_to_skip))
+                .blocking(move |rebuilder| rebuilder.raise_shadows(&after, versions_to_skip))
                 .await?;
         }
 
@@ -282,8 +282,8 @@ impl Rebuilder {
         &self,
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let this = self.clone();
-        umbel_storage::spawn_blocking(move || work(&this)).await?
+        let rebuilder = self.clone();
+        umbel_storage::spawn_blocking(move || work(&rebuilder)).await?
     }
 
     fn open_log(&self) -> Result<LogStore> {

@@ -191,12 +191,12 @@ impl Shards {
 
     /// Returns the number of owned shards, and how many of them reject writes because no quorum
     /// stores them.
-    pub fn refusing(&self) -> (usize, usize) {
-        let hosted = self.replicas.all();
-        let groups = hosted.values().filter_map(|shard| shard.group());
-        let owned: Vec<_> = groups.filter(|group| group.term().is_some()).collect();
-        let refusing = owned.iter().filter(|group| group.refuses_writes());
-        (owned.len(), refusing.count())
+    pub fn count_owned_and_rejecting(&self) -> (usize, usize) {
+        let hosted_shards = self.replicas.all();
+        let groups = hosted_shards.values().filter_map(|shard| shard.group());
+        let owned_groups: Vec<_> = groups.filter(|group| group.term().is_some()).collect();
+        let rejecting_groups = owned_groups.iter().filter(|group| group.refuses_writes());
+        (owned_groups.len(), rejecting_groups.count())
     }
 
     /// The status of every local replica.
@@ -365,8 +365,9 @@ impl Ledger for Shards {
     }
 
     fn leads(&self, shard: ShardId) -> bool {
-        let leads = |shard: &Arc<Shard>| shard.group().is_some_and(|group| group.leads());
-        self.replicas.with(shard, leads).unwrap_or(false)
+        let is_leader_of =
+            |shard: &Arc<Shard>| shard.group().is_some_and(|group| group.is_active_leader());
+        self.replicas.with(shard, is_leader_of).unwrap_or(false)
     }
 
     fn hosts(&self, shard: ShardId) -> bool {

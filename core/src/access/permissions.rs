@@ -125,8 +125,8 @@ impl Permissions {
     }
 
     pub(crate) fn from_predicate(is_granted: impl Fn(Area, Verb) -> bool) -> Self {
-        let all = Area::all().flat_map(|area| Verb::ALL.map(|verb| (area, verb)));
-        let granted = all.filter(|(area, verb)| is_granted(*area, *verb));
+        let all_permissions = Area::all().flat_map(|area| Verb::ALL.map(|verb| (area, verb)));
+        let granted = all_permissions.filter(|(area, verb)| is_granted(*area, *verb));
         Self(
             granted
                 .map(|permission| (permission, AccessScope::Everything))

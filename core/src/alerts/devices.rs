@@ -116,7 +116,7 @@ impl DeviceRule {
             count.population = count
                 .population
                 .max(last_population.copied().unwrap_or_default());
-            let level = match (last_population, self.above) {
+            let level = match (last_population, self.fire_threshold) {
                 (None, Threshold::Millionths(_)) => Level::Between,
                 (Some(_), _) | (None, Threshold::Devices(_)) => self.level(&count),
             };
@@ -153,9 +153,12 @@ impl DeviceRule {
         } = *count;
 
         // Shrinking below the minimum size does not clear a group.
-        if population >= self.min_devices && self.above.is_exceeded(affected, population) {
+        if population >= self.min_devices && self.fire_threshold.is_exceeded(affected, population) {
             Level::Breached
-        } else if self.clear.is_exceeded(affected + uncertain, population) {
+        } else if self
+            .clear_threshold
+            .is_exceeded(affected + uncertain, population)
+        {
             Level::Between
         } else {
             Level::Clear
@@ -163,8 +166,8 @@ impl DeviceRule {
     }
 
     fn reported_total(&self, count: &GroupCount) -> u64 {
-        let awaited = self.condition.metric().map_or(0, |_| count.by_us);
-        count.population.saturating_sub(awaited)
+        let awaiting_data_count = self.condition.metric().map_or(0, |_| count.by_us);
+        count.population.saturating_sub(awaiting_data_count)
     }
 
     fn finding(
@@ -180,21 +183,24 @@ impl DeviceRule {
             .group_by
             .as_ref()
             .map(|group_by| format!(" in {group_by} {group}"));
-        let silent = devices
+        let silent_devices = devices
             .iter()
             .filter(|(_, state)| **state == AlertDeviceState::NoData);
-        let silent: Vec<_> = silent.map(|(device, _)| device.clone()).collect();
+        let silent_devices: Vec<_> = silent_devices.map(|(device, _)| device.clone()).collect();
 
         // Explain what keeps the alert from resolving.
-        let recovering = match (level, count.unsure.saturating_sub(silent.len() as u64)) {
+        let recovery_note = match (
+            level,
+            count.unsure.saturating_sub(silent_devices.len() as u64),
+        ) {
             (Level::Between, uncertain @ 1..) => format!("; {uncertain} more not yet recovered"),
             _ => String::new(),
         };
-        let caveat = match silent.as_slice() {
-            [] => recovering,
-            [only] => format!("{recovering}; no data from {only}"),
+        let caveat = match silent_devices.as_slice() {
+            [] => recovery_note,
+            [single_device] => format!("{recovery_note}; no data from {single_device}"),
             [first, others @ ..] => format!(
-                "{recovering}; no data from {first} and {} more",
+                "{recovery_note}; no data from {first} and {} more",
                 others.len()
             ),
         };
@@ -207,7 +213,7 @@ impl DeviceRule {
         );
 
         count.examples.sort_unstable();
-        count.examples.extend(silent);
+        count.examples.extend(silent_devices);
         count.examples.truncate(EXAMPLES_MAX);
 
         let mut finding = Finding::new(group, level, &summary);
@@ -229,7 +235,7 @@ impl DeviceRule {
             DeviceCondition::Matches(query) => format!("({query}) AND NOT state:never"),
             DeviceCondition::Metric { name, bound, .. } => {
                 let sign = if bound.is_upper { '>' } else { '<' };
-                format!("metrics.{}:{sign}{}", escape_query_word(name), bound.limit)
+                format!("metrics.{}:{sign}{}", escape_query_term(name), bound.limit)
             },
             DeviceCondition::Absent { .. } => return None,
         };
@@ -303,9 +309,9 @@ fn hides_silent_devices(devices: &BTreeMap<String, AlertDeviceState>) -> bool {
 }
 
 /// Escapes a word so that a query treats it literally.
-fn escape_query_word(word: &str) -> String {
+fn escape_query_term(term: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "._".contains(c);
-    let escaped = word
+    let escaped = term
         .chars()
         .map(|c| [(!is_plain(c)).then_some('\\'), Some(c)]);
     escaped.flatten().flatten().collect()

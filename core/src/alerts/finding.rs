@@ -347,8 +347,8 @@ impl Finding {
         }
 
         let mut finding = Self::new("", Level::Breached, &parts.join("; "));
-        let advice = "check the nodes and shards of the cluster".to_owned();
-        finding.evidence.cause = Some((Cause::Ours, advice));
+        let hint = "check the nodes and shards of the cluster".to_owned();
+        finding.evidence.cause = Some((Cause::Ours, hint));
         finding
     }
 
@@ -424,8 +424,8 @@ pub(super) fn format_duration(duration: Duration) -> String {
 
 /// Truncates text and replaces control characters, for use in a log line, table or header.
 pub(super) fn one_line(text: &str) -> String {
-    let plain = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-    let mut line: String = plain.take(SUMMARY_MAX).collect();
+    let printable_chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let mut line: String = printable_chars.take(SUMMARY_MAX).collect();
     if text.chars().nth(SUMMARY_MAX).is_some() {
         line.push('…');
     }

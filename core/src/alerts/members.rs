@@ -105,7 +105,7 @@ pub(super) struct DeviceObservation<'a> {
     pub(super) is_complete: bool,
     /// Time for which a new device must stay affected. `None` before the alert's first
     /// notification, and [`Duration::MAX`] while nothing may be announced.
-    pub(super) hold: Option<Duration>,
+    pub(super) pending_period: Option<Duration>,
 }
 
 impl TrackedDevices {
@@ -131,30 +131,30 @@ impl TrackedDevices {
 
         // After an overflow, a device that takes a free place may have been affected all along.
         let joined_at = observation
-            .hold
+            .pending_period
             .filter(|_| self.untracked_peak.is_none())
             .map(|_| now);
-        let affected = || {
+        let iter_affected = || {
             observation
                 .devices
                 .iter()
                 .filter(|(_, state)| **state == AlertDeviceState::Affected)
         };
-        for (device, _) in affected() {
+        for (device, _) in iter_affected() {
             if self.devices.len() < MEMBERS_MAX && !self.devices.contains_key(device) {
                 self.devices.insert(device.clone(), joined_at);
             }
         }
 
-        let tracked = affected().filter(|(device, _)| self.devices.contains_key(*device));
-        let overflows = observation.affected > tracked.count() as u64;
+        let tracked = iter_affected().filter(|(device, _)| self.devices.contains_key(*device));
+        let has_overflow = observation.affected > tracked.count() as u64;
         let is_due = observation
-            .hold
-            .is_some_and(|hold| self.announce(observation.affected, hold, now));
+            .pending_period
+            .is_some_and(|pending_period| self.announce(observation.affected, pending_period, now));
         let peak = self
             .untracked_peak
-            .filter(|_| observation.hold.is_some() && !is_due);
-        let may_overflow = overflows || !observation.is_complete && peak.is_some();
+            .filter(|_| observation.pending_period.is_some() && !is_due);
+        let may_overflow = has_overflow || !observation.is_complete && peak.is_some();
         self.untracked_peak = may_overflow.then(|| peak.unwrap_or(observation.affected));
 
         self.newest
@@ -162,7 +162,7 @@ impl TrackedDevices {
         is_due
     }
 
-    fn announce(&mut self, affected: u64, hold: Duration, now: Timestamp) -> bool {
+    fn announce(&mut self, affected: u64, pending_period: Duration, now: Timestamp) -> bool {
         if now < self.quiet_until {
             return false;
         }
@@ -170,14 +170,15 @@ impl TrackedDevices {
         let mut newest = Vec::new();
         for (device, joined_at) in &mut self.devices {
             if joined_at
-                .take_if(|joined_at| now.since(*joined_at) >= hold)
+                .take_if(|joined_at| now.since(*joined_at) >= pending_period)
                 .is_some()
             {
                 newest.push(device.clone());
             }
         }
         if newest.is_empty()
-            && (hold == Duration::MAX || self.untracked_peak.is_none_or(|peak| affected <= peak))
+            && (pending_period == Duration::MAX
+                || self.untracked_peak.is_none_or(|peak| affected <= peak))
         {
             return false;
         }

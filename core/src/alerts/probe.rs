@@ -277,8 +277,9 @@ impl AddAssign for GroupCount {
         self.affected += other.affected;
         self.by_us += other.by_us;
         self.unsure += other.unsure;
-        let room = EXAMPLES_MAX.saturating_sub(self.examples.len());
-        self.examples.extend(other.examples.into_iter().take(room));
+        let free_slots = EXAMPLES_MAX.saturating_sub(self.examples.len());
+        self.examples
+            .extend(other.examples.into_iter().take(free_slots));
     }
 }
 

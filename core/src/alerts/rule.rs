@@ -15,7 +15,7 @@ pub struct Rule {
     pub description: Option<String>,
     pub condition: Condition,
     /// Time for which the condition must hold before an alert fires.
-    pub hold: Duration,
+    pub pending_period: Duration,
     /// Evaluation interval.
     pub interval: Duration,
     pub severity: Severity,
@@ -82,9 +82,9 @@ pub struct DeviceRule {
     /// The condition that makes a device affected.
     pub condition: DeviceCondition,
     /// The alert fires above this threshold.
-    pub above: Threshold,
+    pub fire_threshold: Threshold,
     /// The alert resolves at or below this threshold.
-    pub clear: Threshold,
+    pub clear_threshold: Threshold,
     /// No alert begins in a group with fewer devices.
     pub min_devices: u64,
 }

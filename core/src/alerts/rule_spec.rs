@@ -191,7 +191,7 @@ fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, InvalidField> {
         name: name.clone(),
         description: spec.text("description")?.map(str::to_owned),
         condition: condition(kind, spec)?,
-        hold: spec.duration_or_zero("for")?.unwrap_or_default(),
+        pending_period: spec.duration_or_zero("for")?.unwrap_or_default(),
         interval,
         severity: severity(spec, "severity")?.unwrap_or(Severity::Warning),
         channels: spec.names("channels", CHANNELS_MAX)?,
@@ -248,12 +248,12 @@ fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField>
 }
 
 fn device_rule(condition: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule, InvalidField> {
-    let above = threshold(spec, "above")?.unwrap_or(Threshold::Devices(0));
-    let clear = threshold(spec, "clear")?.unwrap_or(above);
-    match (above, clear) {
-        (Threshold::Devices(above), Threshold::Devices(clear))
-        | (Threshold::Millionths(above), Threshold::Millionths(clear))
-            if clear <= above => {},
+    let fire_threshold = threshold(spec, "above")?.unwrap_or(Threshold::Devices(0));
+    let clear_threshold = threshold(spec, "clear")?.unwrap_or(fire_threshold);
+    match (fire_threshold, clear_threshold) {
+        (Threshold::Devices(fire_threshold), Threshold::Devices(clear_threshold))
+        | (Threshold::Millionths(fire_threshold), Threshold::Millionths(clear_threshold))
+            if clear_threshold <= fire_threshold => {},
         _ => {
             return Err(spec.error(
                 "clear",
@@ -266,8 +266,8 @@ fn device_rule(condition: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule
         devices: query(spec, "devices")?,
         group_by: parse_group_by(spec)?,
         condition,
-        above,
-        clear,
+        fire_threshold,
+        clear_threshold,
         min_devices: spec
             .integer("min_devices", 1..=u32::MAX)?
             .unwrap_or(1)

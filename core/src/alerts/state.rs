@@ -216,24 +216,24 @@ impl Alerts {
     pub fn evaluate(&mut self, rule: &Rule, evaluation: Evaluation, now: Timestamp) {
         let is_complete = evaluation.incomplete.is_none();
         let rule_alerts = self.open().filter(|alert| alert.rule == rule.name);
-        let mut open: BTreeMap<_, _> = rule_alerts
+        let mut open_by_group: BTreeMap<_, _> = rule_alerts
             .map(|alert| (alert.group.clone(), alert.id))
             .collect();
         let capacity = OPEN_MAX.saturating_sub(self.open().count());
-        let mut capacity = capacity.min(OPEN_PER_RULE_MAX.saturating_sub(open.len()));
-        capacity = capacity.max(open.is_empty().into());
+        let mut capacity = capacity.min(OPEN_PER_RULE_MAX.saturating_sub(open_by_group.len()));
+        capacity = capacity.max(open_by_group.is_empty().into());
 
         let evaluated_at = self.evaluated_at(Some(&rule.name));
         if evaluated_at
             .is_some_and(|evaluated_at| now.since(evaluated_at) > rule.interval + GAP_THRESHOLD)
         {
             self.breached_since
-                .retain(|id, _| !open.values().any(|open_id| open_id == id));
+                .retain(|id, _| !open_by_group.values().any(|open_id| open_id == id));
         }
 
         let mut omitted = 0;
         for finding in evaluation.findings {
-            let id = match open.remove(&finding.group) {
+            let id = match open_by_group.remove(&finding.group) {
                 Some(id) => id,
                 None if finding.level != Level::Breached => continue,
                 None if capacity == 0 => {
@@ -247,7 +247,7 @@ impl Alerts {
             };
             self.apply_finding(id, rule, Some(finding), is_complete, now);
         }
-        for id in open.into_values() {
+        for id in open_by_group.into_values() {
             self.apply_finding(id, rule, None, is_complete, now);
         }
 
@@ -308,7 +308,8 @@ impl Alerts {
 
         let is_hold_over = if (alert.fired_at, level) == (None, Level::Breached) {
             let breached_for = now.since(*self.breached_since.entry(id).or_insert(now));
-            now.since(alert.since) >= rule.hold && breached_for >= rule.hold.min(HOLD_AFTER_GAP)
+            now.since(alert.since) >= rule.pending_period
+                && breached_for >= rule.pending_period.min(HOLD_AFTER_GAP)
         } else {
             self.breached_since.remove(&id);
             false
@@ -358,8 +359,8 @@ impl Alerts {
         let previous = self.tracked_devices.get(&id).cloned();
         let is_announced = alert.fired_at.is_some() && previous.is_some();
         // Below the threshold, a new device is not announced until the alert is breached again.
-        let hold = if finding.level == Level::Breached {
-            rule.hold
+        let pending_period = if finding.level == Level::Breached {
+            rule.pending_period
         } else {
             Duration::MAX
         };
@@ -367,7 +368,7 @@ impl Alerts {
             devices,
             affected: finding.evidence.count.unwrap_or_default(),
             is_complete,
-            hold: is_announced.then_some(hold),
+            pending_period: is_announced.then_some(pending_period),
         };
 
         let tracked = self
@@ -465,6 +466,6 @@ impl Alerts {
 }
 
 fn names_silent_device(finding: &Finding) -> bool {
-    let mut named = finding.devices.iter().flatten();
-    named.any(|(_, standing)| *standing == AlertDeviceState::NoData)
+    let mut devices = finding.devices.iter().flatten();
+    devices.any(|(_, state)| *state == AlertDeviceState::NoData)
 }

@@ -91,11 +91,11 @@ pub(crate) fn has_lifetime_option(document: &str) -> bool {
 
 /// Returns a URL placeholder that no node can fill. Devices may expand other placeholders themselves.
 pub(crate) fn invalid_placeholder(document: &str) -> Option<String> {
-    let starts = [PLACEHOLDER, "${aws:iot:s3-presigned-url"]
+    let prefix_matches = [PLACEHOLDER, "${aws:iot:s3-presigned-url"]
         .into_iter()
-        .flat_map(|start| document.match_indices(start));
+        .flat_map(|prefix| document.match_indices(prefix));
 
-    let invalid = starts
+    let invalid = prefix_matches
         .filter_map(|(offset, _)| document.get(offset..))
         .find(|text| {
             text.strip_prefix(PLACEHOLDER)

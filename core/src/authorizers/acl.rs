@@ -44,7 +44,10 @@ impl Acl {
         for mut rule in read_rules(list)?.into_iter().rev() {
             // In EMQX the first match wins, so a `deny` matters only before an `allow`.
             rule.actions.retain(|action| {
-                rule.is_allowed || patterns.iter().any(|later| later.actions.contains(action))
+                rule.is_allowed
+                    || patterns
+                        .iter()
+                        .any(|later_pattern| later_pattern.actions.contains(action))
             });
             match rule.patterns(user) {
                 Ok(translated) => patterns.extend(translated),

@@ -244,11 +244,11 @@ impl Name {
 
     /// Validates and wraps a string.
     pub fn parse(text: &str) -> Result<Self, NameError> {
-        let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-        let has_valid_start = text.bytes().next().is_some_and(is_word);
+        let is_word_char = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        let has_valid_start = text.bytes().next().is_some_and(is_word_char);
         let has_valid_chars = text
             .bytes()
-            .all(|byte| is_word(byte) || b".:@+=,-".contains(&byte));
+            .all(|byte| is_word_char(byte) || b".:@+=,-".contains(&byte));
         if has_valid_start && has_valid_chars && text.len() <= Self::BYTES_MAX {
             Ok(Self(Arc::from(text)))
         } else {

@@ -67,7 +67,7 @@ impl Quota {
 
     /// The error message for a `holder` that has reached `limit`.
     pub fn message(self, holder: &str, limit: u64) -> String {
-        let advice = match self {
+        let hint = match self {
             Self::Requests | Self::Connections | Self::UploadBuffer | Self::Downloads => {
                 "send fewer requests at the same time"
             },
@@ -79,7 +79,7 @@ impl Quota {
         };
 
         let key = self.key();
-        format!("{holder} has reached `quotas.{key}` ({limit}): {advice}, or raise the quota")
+        format!("{holder} has reached `quotas.{key}` ({limit}): {hint}, or raise the quota")
     }
 }
 

@@ -90,22 +90,22 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     /// The keys that were added, changed or removed since an earlier snapshot. Skips the chunks that both maps share.
-    pub fn changed_since(&self, earlier: &Self) -> BTreeSet<K>
+    pub fn changed_since(&self, previous: &Self) -> BTreeSet<K>
     where
         V: PartialEq,
     {
         let mut changed = BTreeSet::new();
-        if Arc::ptr_eq(&self.chunks, &earlier.chunks) {
+        if Arc::ptr_eq(&self.chunks, &previous.chunks) {
             return changed;
         }
 
-        for (map, other) in [(self, earlier), (earlier, self)] {
+        for (map, other) in [(self, previous), (previous, self)] {
             let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
             let unshared = map.chunks.iter();
             let unshared = unshared.filter(|chunk| !shared.contains(&Arc::as_ptr(chunk)));
             let entries = unshared.flat_map(|chunk| chunk.iter());
-            let different = entries.filter(|(key, value)| other.get(key) != Some(value));
-            changed.extend(different.map(|(key, _)| key.clone()));
+            let changed_entries = entries.filter(|(key, value)| other.get(key) != Some(value));
+            changed.extend(changed_entries.map(|(key, _)| key.clone()));
         }
         changed
     }

@@ -6,14 +6,14 @@ const EDITS_MAX: usize = 3;
 const PREFIX_LEN_MIN: usize = 4;
 
 /// The known word nearest to `word`, if it is near enough to be what was meant.
-pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(input: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let is_prefix = |a: &str, b: &str| a.len() >= PREFIX_LEN_MIN && b.starts_with(a);
     candidates
-        .map(|candidate| (distance(word, candidate), candidate))
+        .map(|candidate| (distance(input, candidate), candidate))
         .filter(|(edits, candidate)| {
             *edits <= EDITS_MAX.min(candidate.len() / 2)
-                || is_prefix(word, candidate)
-                || is_prefix(candidate, word)
+                || is_prefix(input, candidate)
+                || is_prefix(candidate, input)
         })
         .min()
         .map(|(_, candidate)| candidate)

@@ -21,8 +21,9 @@ pub enum Category {
 impl Category {
     /// Case-insensitive.
     pub fn parse(text: &str) -> Option<Self> {
-        let all = [Self::Activity, Self::Thumbnail];
-        all.into_iter()
+        let categories = [Self::Activity, Self::Thumbnail];
+        categories
+            .into_iter()
             .find(|category| category.as_str().eq_ignore_ascii_case(text.trim()))
     }
 

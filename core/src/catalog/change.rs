@@ -348,11 +348,14 @@ fn has_initial_resource(catalog: &Catalog, kind: Kind) -> bool {
 }
 
 fn check_conditions(conditions: &Conditions, current: Option<u64>) -> Result<(), ChangeError> {
-    let Conditions { matches, differs } = conditions;
-    let is_met = matches
+    let Conditions {
+        matches: if_match,
+        differs: if_none_match,
+    } = conditions;
+    let is_met = if_match
         .as_ref()
         .is_none_or(|revisions| revisions.includes(current))
-        && !differs
+        && !if_none_match
             .as_ref()
             .is_some_and(|revisions| revisions.includes(current));
     if is_met {

@@ -134,10 +134,10 @@ impl Change {
 
         // Release 0.2 knows this one certificate variable.
         let text = text.replace("${iot:Certificate.Subject.CommonName}", "");
-        let applies = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
+        let matches_kind = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
         let mut features = SINCE_0_3.into_iter();
         let (_, keyword) =
-            features.find(|(kind, keyword)| applies(*kind) && text.contains(keyword))?;
+            features.find(|(kind, keyword)| matches_kind(*kind) && text.contains(keyword))?;
         keyword.trim_start_matches('"').split('"').next()
     }
 }

@@ -38,15 +38,15 @@ impl Catalog {
     fn feeds(&self, name: &Name, sink: &Sink) -> bool {
         let is_enabled = |kind: Kind, source: &Name| {
             self.get(kind, source)
-                .is_none_or(|found| found.fields().get("disabled") != Some(&Json::Bool(true)))
+                .is_none_or(|resource| resource.fields().get("disabled") != Some(&Json::Bool(true)))
         };
         let built_in = [TELEMETRY, HEARTBEATS, F2_SENSORS, events::STREAM].into_iter();
-        let stored = self
+        let stored_streams = self
             .list(Kind::Stream, None)
             .map(|(stream, _)| stream.clone());
         let mut streams = built_in
             .filter_map(|stream| Name::parse(stream).ok())
-            .chain(stored);
+            .chain(stored_streams);
         let mut profiles = self.list(Kind::Profile, None);
         let mut sources = self.required_by(Kind::Sink, name);
 

@@ -59,16 +59,16 @@ impl<'de> Deserialize<'de> for Certificate {
                 replaces: Some(id),
                 ..head
             },
-            Tail::V0_4(replaces, client_ids, others) => Self {
-                replaces,
+            Tail::V0_4(replaced_id, client_ids, other_devices) => Self {
+                replaces: replaced_id,
                 client_ids,
-                other_devices: others.into_owned(),
+                other_devices: other_devices.into_owned(),
                 ..head
             },
-            Tail::Inline(replaces, client_ids, others, policies) => Self {
-                replaces,
+            Tail::Inline(replaced_id, client_ids, other_devices, policies) => Self {
+                replaces: replaced_id,
                 client_ids,
-                other_devices: others.into_owned(),
+                other_devices: other_devices.into_owned(),
                 inline_policies: policies.into_owned(),
                 ..head
             },

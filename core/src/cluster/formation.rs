@@ -64,7 +64,7 @@ pub enum WaitReason {
 /// The state of a node that looks for its cluster.
 #[derive(Clone, Debug)]
 pub struct Formation {
-    me: Candidate,
+    local_candidate: Candidate,
     expected_nodes: Option<usize>,
     has_seen_cluster: bool,
 }
@@ -73,7 +73,7 @@ impl Formation {
     /// A node without `expected_nodes` only joins.
     pub const fn new(instance: u64, name: String, expected_nodes: Option<usize>) -> Self {
         Self {
-            me: Candidate {
+            local_candidate: Candidate {
                 instance,
                 name,
                 vote: None,
@@ -85,7 +85,7 @@ impl Formation {
 
     /// Returns this node's response to probes.
     pub fn status(&self) -> SeedStatus {
-        SeedStatus::Empty(self.me.clone())
+        SeedStatus::Empty(self.local_candidate.clone())
     }
 
     /// Evaluates one round of probes. `None` stands for a seed that did not resolve, did not respond
@@ -102,7 +102,7 @@ impl Formation {
 
         if let Some(ca_hash) = clusters.pop_first() {
             self.has_seen_cluster = true;
-            self.me.vote = None;
+            self.local_candidate.vote = None;
             return if clusters.is_empty() {
                 FormationStep::Join(ca_hash)
             } else {
@@ -110,13 +110,17 @@ impl Formation {
             };
         }
 
-        candidates.remove(&self.me.instance);
+        candidates.remove(&self.local_candidate.instance);
         let others: Vec<&Candidate> = candidates.into_values().collect();
         let founder = match self.choose_founder(&others, seeds.contains(&None)) {
-            Ok(founder) => self.me.vote.get_or_insert(founder).clone(),
+            Ok(founder) => self.local_candidate.vote.get_or_insert(founder).clone(),
             Err(reason) => return FormationStep::Wait(reason),
         };
-        if founder == self.me.name && others.iter().all(|other| other.vote == self.me.vote) {
+        if founder == self.local_candidate.name
+            && others
+                .iter()
+                .all(|other| other.vote == self.local_candidate.vote)
+        {
             FormationStep::Found
         } else {
             FormationStep::Wait(WaitReason::Votes(founder))
@@ -137,7 +141,7 @@ impl Formation {
             return Err(WaitReason::SeedUnknown);
         }
 
-        let mut names = BTreeSet::from([&self.me.name]);
+        let mut names = BTreeSet::from([&self.local_candidate.name]);
         if let Some(duplicate) = others.iter().find(|other| !names.insert(&other.name)) {
             return Err(WaitReason::DuplicateName(duplicate.name.clone()));
         }
@@ -215,7 +219,7 @@ mod tests {
         let member = |authority| Some(SeedStatus::Member([authority; 32]));
         let steps = round(&mut nodes, &[member(1), None]);
         assert_eq!(steps, vec![FormationStep::Join([1; 32]); 3]);
-        assert!(nodes.iter().all(|node| node.me.vote.is_none()));
+        assert!(nodes.iter().all(|node| node.local_candidate.vote.is_none()));
         assert_all_wait(&mut nodes, &[], &WaitReason::ClusterUnreachable);
         let both = [member(1), member(2)];
         assert_all_wait(&mut nodes, &both, &WaitReason::SeveralClusters);

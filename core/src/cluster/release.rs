@@ -42,8 +42,8 @@ impl Release {
 
     /// The release of a version like `0.2.0` or `0.2.0-rc.1`.
     pub fn parse(version: &str) -> Option<Self> {
-        let plain = version.split(['-', '+']).next()?;
-        let mut parts = plain.split('.').map(|part| part.parse().ok());
+        let numeric_part = version.split(['-', '+']).next()?;
+        let mut parts = numeric_part.split('.').map(|part| part.parse().ok());
         let release = Self(parts.next()??, parts.next()??, parts.next()??);
         parts.next().is_none().then_some(release)
     }

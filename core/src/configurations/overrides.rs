@@ -30,14 +30,14 @@ pub fn has_no_overrides(attributes: &Attributes) -> bool {
 
 /// Splits at spaces and commas.
 fn words(text: &str) -> impl Iterator<Item = &str> {
-    let words = text.split([' ', ',']);
-    words.filter(|word| !word.is_empty())
+    let list_items = text.split([' ', ',']);
+    list_items.filter(|item| !item.is_empty())
 }
 
 pub(super) fn is_excluded(attributes: &Attributes, name: &Name) -> bool {
     let excluded = attributes.free.get(EXCLUDE_ATTRIBUTE).map(String::as_str);
     let mut excluded = words(excluded.unwrap_or_default());
-    excluded.any(|word| word == "*" || word == name.as_str())
+    excluded.any(|entry| entry == "*" || entry == name.as_str())
 }
 
 pub(super) fn device_patch(
@@ -64,15 +64,15 @@ impl<'a> Pins<'a> {
         attributes: &'a Attributes,
     ) -> Result<Self, EffectiveConfigError> {
         let pins = attributes.free.get(PIN_ATTRIBUTE).map(String::as_str);
-        let pins = words(pins.unwrap_or_default()).map(|word| {
-            let (name, version) = match word.rsplit_once('/') {
+        let pins = words(pins.unwrap_or_default()).map(|entry| {
+            let (name, version) = match entry.rsplit_once('/') {
                 Some((name, version)) => (Some(name), version),
-                None => (None, word),
+                None => (None, entry),
             };
             let version = version.parse::<Version>();
             version
                 .map(|version| (name, version))
-                .map_err(|_no_version| EffectiveConfigError::InvalidPin(word.to_owned()))
+                .map_err(|_no_version| EffectiveConfigError::InvalidPin(entry.to_owned()))
         });
         Ok(Self(pins.collect::<Result<_, _>>()?))
     }

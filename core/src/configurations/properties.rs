@@ -50,13 +50,13 @@ fn origins(count: usize) -> Vec<Origin> {
 }
 
 /// Collects the leaf values with their JSON pointers.
-fn leaves(fields: &JsonObject, pointer: &str, out: &mut Vec<(String, Json)>) {
+fn collect_leaves(fields: &JsonObject, pointer: &str, out: &mut Vec<(String, Json)>) {
     for (name, value) in fields.iter() {
         let pointer = format!("{pointer}/{}", escape_token(name));
         if let Json::Object(inner) = value
             && !inner.is_empty()
         {
-            leaves(inner, &pointer, out);
+            collect_leaves(inner, &pointer, out);
         } else {
             out.push((pointer, value.clone()));
         }
@@ -73,7 +73,7 @@ fn state(section: &Object) -> JsonObject {
     json::members(&text).expect("an object")
 }
 
-fn wanted(body: JsonObject, minor: u64) -> EffectiveConfig {
+fn effective_config(body: JsonObject, minor: u64) -> EffectiveConfig {
     EffectiveConfig {
         version: Version::from_number(1_000_000 + minor).expect("a version"),
         body,
@@ -126,7 +126,7 @@ proptest! {
         let layers = all.iter().zip(&bodies).map(|(origin, body)| Layer { origin, body });
         let Merged { fields: members, origins } = merge(layers);
         let mut values = Vec::new();
-        leaves(&members, "", &mut values);
+        collect_leaves(&members, "", &mut values);
         values.sort_by(|(one, _), (other, _)| one.cmp(other));
         let places: Vec<_> = values.iter().map(|(place, _)| place.clone()).collect();
         prop_assert_eq!(places, origins.keys().cloned().collect::<Vec<_>>());
@@ -138,7 +138,7 @@ proptest! {
             let origin = origins.get(&place).expect("an origin");
             let (_, body) = all.iter().zip(&bodies).find(|(one, _)| *one == origin).expect("a layer");
             let mut body_leaves = Vec::new();
-            leaves(body, "", &mut body_leaves);
+            collect_leaves(body, "", &mut body_leaves);
             prop_assert!(body_leaves.contains(&(place, value)));
         }
     }
@@ -157,8 +157,8 @@ proptest! {
         new in object(scalar()),
         minor in 0_u64..3,
     ) {
-        let before = apply_update(&ConfigShadow::default(), &wanted(old, 1)).expect("a first time").0;
-        let wanted = wanted(new, minor);
+        let before = apply_update(&ConfigShadow::default(), &effective_config(old, 1)).expect("a first time").0;
+        let wanted = effective_config(new, minor);
         let after = apply_update(&before, &wanted).map_or(before, |(after, _)| after);
         prop_assert_eq!(plan_shadow_update(&after, &wanted), ConfigAction::UpToDate);
         prop_assert_eq!(after.label().map(|label| label.version), Some(wanted.version));
@@ -172,7 +172,7 @@ proptest! {
         let mut held = ConfigShadow::default();
         for (body, minor) in bodies {
             let before = held.clone();
-            if let Some((after, label)) = apply_update(&held, &wanted(body, minor)) {
+            if let Some((after, label)) = apply_update(&held, &effective_config(body, minor)) {
                 prop_assert_ne!(before.label(), Some(label));
                 held = after;
             }

@@ -12,9 +12,9 @@ use crate::{
 pub(crate) const STAGED_ATTRIBUTE: &str = "config-rollout";
 
 fn entries(attributes: &Attributes) -> impl Iterator<Item = (&str, &str)> {
-    let words = attributes.free.get(STAGED_ATTRIBUTE).into_iter();
-    let words = words.flat_map(|text| text.split(' '));
-    words.filter_map(|word| word.split_once('/'))
+    let raw_entries = attributes.free.get(STAGED_ATTRIBUTE).into_iter();
+    let raw_entries = raw_entries.flat_map(|text| text.split(' '));
+    raw_entries.filter_map(|entry| entry.split_once('/'))
 }
 
 /// Returns the version that an unpinned device should run.

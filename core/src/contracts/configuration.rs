@@ -27,15 +27,15 @@ impl Contracts {
             return Ok(());
         };
 
-        let enforced = self.by_type.iter().filter_map(|(device_type, contracts)| {
+        let enforced_contracts = self.by_type.iter().filter_map(|(device_type, contracts)| {
             let contract = contracts.get(&shadow)?;
-            let applies = configuration
+            let matches_type = configuration
                 .device_type
                 .as_ref()
                 .is_none_or(|target_type| target_type == device_type);
-            (applies && !contract.only_warns).then_some((device_type, contract))
+            (matches_type && !contract.only_warns).then_some((device_type, contract))
         });
-        let pairs = enforced.flat_map(|target| {
+        let pairs = enforced_contracts.flat_map(|target| {
             configuration
                 .versions
                 .iter()

@@ -48,9 +48,9 @@ impl Import {
                 .extend(devices.chain([*key]));
         }
 
-        let wired: BTreeSet<_> = wirings.values().flatten().copied().collect();
-        let others = self.rows.keys().filter(|key| !wired.contains(key));
-        others
+        let wiring_keys: BTreeSet<_> = wirings.values().flatten().copied().collect();
+        let standalone_keys = self.rows.keys().filter(|key| !wiring_keys.contains(key));
+        standalone_keys
             .map(|key| [*key].into())
             .chain(wirings.into_values())
             .collect()

@@ -154,10 +154,10 @@ struct Draft<'a> {
 
 impl Draft<'_> {
     fn import(&mut self, import: &Import) {
-        let mut placed = Vec::new();
+        let mut inserted_rows = Vec::new();
         for (number, row) in import.rows.values() {
             match self.put(row) {
-                Ok(group) => placed.push((*number, row, group)),
+                Ok(group) => inserted_rows.push((*number, row, group)),
                 Err((column, detail)) => self
                     .errors
                     .push(ImportError::at(row.table, *number, column, detail)),
@@ -166,7 +166,7 @@ impl Draft<'_> {
 
         // Validate after placing all rows, because two rows may swap unique values.
         let mut devices = BTreeSet::new();
-        for (number, row, group) in placed {
+        for (number, row, group) in inserted_rows {
             let error = self.check(number, row, group);
             self.errors.extend(error);
             devices.extend(row.integer("deviceid"));
@@ -180,7 +180,7 @@ impl Draft<'_> {
     fn put(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
         let table = row.table;
         let id = row.id();
-        let group = self.place(row)?;
+        let group = self.group_for_row(row)?;
         let removed = self.take(table, id);
 
         let counts = self.plan.counts.entry(table).or_default();
@@ -218,7 +218,7 @@ impl Draft<'_> {
         Ok(group)
     }
 
-    fn place(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
+    fn group_for_row(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
         let (column, parent) = match row.table {
             Table::DeviceTypes | Table::DeviceTemplates | Table::Devices => return Ok(row.id()),
             Table::Datapoints => return Ok(row.integer("devicetemplateid").unwrap_or_default()),

@@ -41,7 +41,7 @@ impl Group {
         let mut datapoints: Vec<Datapoint<'_>> = Vec::new();
         for row in self.rows(Table::Datapoints) {
             let mut metric = row.text("label").unwrap_or_default().to_owned();
-            while datapoints.iter().any(|earlier| earlier.metric == metric) {
+            while datapoints.iter().any(|existing| existing.metric == metric) {
                 metric = format!("{metric} ({})", row.id());
             }
             datapoints.push(Datapoint { metric, row });

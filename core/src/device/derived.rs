@@ -134,7 +134,9 @@ impl ShadowFields {
 fn split(field: &str) -> Option<(Option<&str>, &str)> {
     let path = field.strip_prefix("shadow.")?;
     match path.strip_prefix("name.") {
-        Some(named) => named.split_once('.').map(|(name, path)| (Some(name), path)),
+        Some(name_and_path) => name_and_path
+            .split_once('.')
+            .map(|(name, path)| (Some(name), path)),
         None => Some((None, path)),
     }
 }
@@ -191,8 +193,9 @@ impl ValueCollector {
             text
         };
 
-        let fits = |text: &str| text.len() <= BYTES_MAX && !text.contains(char::is_control);
-        if self.count < VALUES_MAX && fits(field) && fits(&text) {
+        let is_valid_text =
+            |text: &str| text.len() <= BYTES_MAX && !text.contains(char::is_control);
+        if self.count < VALUES_MAX && is_valid_text(field) && is_valid_text(&text) {
             let values = self.values.entry(field.to_owned()).or_default();
             if !values.contains(&text) {
                 values.push(text);

@@ -79,7 +79,7 @@ pub enum UnattachedUse {
 
 impl UnattachedUse {
     /// The use by one certificate. Also reads the stored form.
-    pub fn by(certificate_id: &str) -> Self {
+    pub fn from_certificate_id(certificate_id: &str) -> Self {
         certificate_id
             .as_bytes()
             .first_chunk()

@@ -155,7 +155,7 @@ impl RecordUpdate<'_> {
     /// Call this before the connection is counted.
     pub(super) fn record_unattached_use(&mut self, connect: &Connect) {
         let is_first = self.record.version_number.is_none();
-        let this_use = UnattachedUse::by(&connect.principal);
+        let this_use = UnattachedUse::from_certificate_id(&connect.principal);
         let usage = &mut self.record.attributes.unattached_use;
         *usage = if IdClaim::of(&connect.listener) != IdClaim::Policy {
             None

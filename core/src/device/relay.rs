@@ -204,7 +204,7 @@ pub struct RelayWatch {
     /// The relay counts as down while this device is offline.
     pub status_device: Option<ClientId>,
     /// A later connection of the relay continues the announcement.
-    resumes: bool,
+    is_resumable: bool,
     pub presence: Presence,
 }
 
@@ -212,7 +212,7 @@ impl RelayWatch {
     /// Returns the presence that follows from `status`, if it is another one.
     pub fn transition(&self, status: RelayStatus) -> Option<(Presence, Reason)> {
         let (presence, reason) = match status {
-            RelayStatus::Up(epoch) if self.resumes || epoch == self.relay.epoch => {
+            RelayStatus::Up(epoch) if self.is_resumable || epoch == self.relay.epoch => {
                 (Presence::Online, Reason::HeardAgain)
             },
             RelayStatus::Up(_) => (Presence::Offline, LOST),
@@ -228,15 +228,17 @@ impl DeviceRecord {
     pub fn relay_watch(&self) -> Option<RelayWatch> {
         let state = self.attributes.relayed.as_ref()?;
         let relay = state.relay.clone()?;
-        let resumes = matches!(state.announced, Announced::Retained | Announced::Nothing)
+        let is_resumable = matches!(state.announced, Announced::Retained | Announced::Nothing)
             || relay.epoch.is_none();
 
         let is_final = self.presence == Presence::Offline
-            && (!resumes || state.is_announced_offline() || self.reason == Reason::HeartbeatLate);
+            && (!is_resumable
+                || state.is_announced_offline()
+                || self.reason == Reason::HeartbeatLate);
         (!is_final).then_some(RelayWatch {
             relay,
             status_device: state.status_device.clone(),
-            resumes,
+            is_resumable,
             presence: self.presence,
         })
     }
@@ -288,8 +290,14 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
             Signal::Offline | Signal::Cleared => false,
             Signal::Activity { .. } | Signal::Will => return reply_only(Reply::Done),
         };
-        let through = None;
-        return announcement::on_announcement(context, Announcement { is_online, through });
+        let connection_epoch = None;
+        return announcement::on_announcement(
+            context,
+            Announcement {
+                is_online,
+                through: connection_epoch,
+            },
+        );
     }
 
     let age = update

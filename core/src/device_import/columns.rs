@@ -75,9 +75,9 @@ fn normalize(header: &str) -> String {
 }
 
 /// Returns the position of the first of the `known` headers that a row has, in any spelling.
-pub fn find_header(cells: &[impl AsRef<str>], known: &[&str]) -> Option<usize> {
+pub fn find_header(cells: &[impl AsRef<str>], known_headers: &[&str]) -> Option<usize> {
     let names: Vec<_> = cells.iter().map(|cell| normalize(cell.as_ref())).collect();
-    known
+    known_headers
         .iter()
         .find_map(|header| names.iter().position(|name| name == header))
 }
@@ -143,17 +143,17 @@ impl Columns {
 
     /// Assigns an attribute to each unknown column, and returns their names.
     pub(super) fn keep_unknown(&mut self) -> Result<Vec<String>, String> {
-        let unknown = self.ignored();
-        if unknown.len() > ENTRIES_MAX {
+        let unknown_headers = self.ignored();
+        if unknown_headers.len() > ENTRIES_MAX {
             return Err(format!(
                 "the file has {} custom columns, but a device has at most {ENTRIES_MAX} attributes: remove columns",
-                unknown.len()
+                unknown_headers.len()
             ));
         }
-        let is_export = unknown.contains(&"state")
-            && (unknown.contains(&"since") || unknown.contains(&"last_seen"));
+        let is_export = unknown_headers.contains(&"state")
+            && (unknown_headers.contains(&"since") || unknown_headers.contains(&"last_seen"));
 
-        let mut kept = Vec::new();
+        let mut custom_fields = Vec::new();
         for (number, target) in (1_usize..).zip(&mut self.0) {
             let Target::Unknown(header) = &*target else {
                 continue;
@@ -161,9 +161,9 @@ impl Columns {
             if is_export && STATUS_HEADERS.contains(&normalize(header).as_str()) {
                 continue;
             }
-            let words = header.split(|c: char| !c.is_alphanumeric() && !"_-".contains(c));
-            let mut name = words
-                .filter(|word| !word.is_empty())
+            let name_parts = header.split(|c: char| !c.is_alphanumeric() && !"_-".contains(c));
+            let mut name = name_parts
+                .filter(|part| !part.is_empty())
                 .collect::<Vec<_>>()
                 .join("_");
             if name.is_empty() {
@@ -175,10 +175,10 @@ impl Columns {
             } else {
                 "tags"
             };
-            kept.push(format!("{map}.{name}"));
+            custom_fields.push(format!("{map}.{name}"));
             *target = Target::Entry(map, name);
         }
-        Ok(kept)
+        Ok(custom_fields)
     }
 
     /// Returns the position of a column that sets the same field as an earlier one.
@@ -203,10 +203,10 @@ impl Columns {
             .position(|(at, cell)| at > 0 && !cell.is_empty() && is_unnamed(at))
     }
 
-    fn cell<'a>(&self, wanted: &Target, cells: &'a [String]) -> Option<&'a str> {
-        let at = self.0.iter().position(|target| target == wanted)?;
+    fn cell<'a>(&self, column: &Target, cells: &'a [String]) -> Option<&'a str> {
+        let index = self.0.iter().position(|target| target == column)?;
         cells
-            .get(at)
+            .get(index)
             .map(String::as_str)
             .filter(|cell| !cell.is_empty())
     }
@@ -280,13 +280,13 @@ impl Patch {
     /// Reads `owner=Anna Meier ring=beta`. Text without a name becomes the tag `tags`.
     fn set_tags(&mut self, text: &str) {
         let mut pairs: Vec<(&str, String)> = Vec::new();
-        for word in text.split_inclusive([' ', ';', ',', '|']) {
-            if let Some((name, value)) = word.split_once('=') {
+        for token in text.split_inclusive([' ', ';', ',', '|']) {
+            if let Some((name, value)) = token.split_once('=') {
                 pairs.push((name, value.to_owned()));
             } else if let Some((_, value)) = pairs.last_mut() {
-                value.push_str(word);
+                value.push_str(token);
             } else {
-                pairs.push(("tags", word.to_owned()));
+                pairs.push(("tags", token.to_owned()));
             }
         }
         for (name, value) in pairs {
@@ -321,11 +321,11 @@ fn flag(text: &str) -> Result<bool, String> {
 
 /// Degrees have no thousands separator, so a comma is always the decimal mark.
 fn degrees(text: &str) -> Result<f64, String> {
-    let plain = text
+    let normalized = text
         .trim_end_matches('°')
         .replace(',', ".")
         .replace('−', "-");
-    let number = plain
+    let number = normalized
         .parse::<f64>()
         .ok()
         .filter(|number| number.is_finite());

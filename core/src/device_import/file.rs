@@ -66,15 +66,18 @@ impl DeviceFile {
         let header = read_header(&sheet, &mut cursor, &mut notes)?;
 
         let mut columns = Columns::new(&header);
-        let kept = columns.keep_unknown()?;
-        if let Some(name) = columns.repeated().and_then(|at| header.get(at)) {
+        let custom_fields = columns.keep_unknown()?;
+        if let Some(name) = columns.repeated().and_then(|index| header.get(index)) {
             return Err(format!(
                 "the header has two columns for `{}`: remove or rename one",
                 excerpt(name)
             ));
         }
-        if !kept.is_empty() {
-            notes.push(format!("Custom columns are stored as {}.", kept.join(", ")));
+        if !custom_fields.is_empty() {
+            notes.push(format!(
+                "Custom columns are stored as {}.",
+                custom_fields.join(", ")
+            ));
         }
         if !columns.ignored().is_empty() {
             notes.push(format!(
@@ -137,12 +140,12 @@ impl DeviceFile {
 
     /// Skips the rest of a CSR that lacks a quote, because its lines could pass for device IDs.
     fn skip_pem(&mut self) {
-        let mut ahead = self.cursor;
+        let mut lookahead = self.cursor;
         for _ in 0..PEM_LINES_MAX {
-            let row = self.sheet.next_row(&mut ahead, self.header.len());
+            let row = self.sheet.next_row(&mut lookahead, self.header.len());
             match row.and_then(|row| row.cells).as_deref() {
                 Some([first, ..]) if first.starts_with("-----END") => {
-                    self.cursor = ahead;
+                    self.cursor = lookahead;
                     return;
                 },
                 Some([_]) => {},
@@ -271,10 +274,10 @@ fn read_header(
 fn is_plain_list(rows: &[Vec<String>]) -> bool {
     let is_numbered = |id: &String| id.contains(|c: char| c.is_ascii_digit());
     let mut ids = rows.iter().filter_map(|cells| cells.first());
-    let starts_with_word = ids
+    let is_first_id_title = ids
         .next()
         .is_some_and(|id| id.starts_with(char::is_uppercase) && !is_numbered(id));
-    let has_heading = starts_with_word && rows.len() > 1 && ids.all(is_numbered);
+    let has_heading = is_first_id_title && rows.len() > 1 && ids.all(is_numbered);
     !has_heading
         && rows
             .iter()

@@ -14,18 +14,19 @@ use crate::{
 impl Permissions {
     /// The permissions that a policy document grants beyond the holder's own device. An invalid document grants none.
     pub(super) fn for_policy_document(document: &str, holder: Holder<'_>) -> Self {
-        let overreach = Policy::parse(document).map(|policy| policy.overreach(holder));
+        let cross_device_grants =
+            Policy::parse(document).map(|policy| policy.cross_device_grants(holder));
         let mut required = Vec::new();
-        for excess in overreach.unwrap_or_default() {
-            let is_request = excess.action == Action::Publish && excess.includes_aws;
-            required.extend(equivalent_permission(excess.action));
-            if excess.includes_aws && matches!(excess.action, Action::Receive | Action::Subscribe) {
+        for grant in cross_device_grants.unwrap_or_default() {
+            let is_request = grant.action == Action::Publish && grant.includes_aws;
+            required.extend(equivalent_permission(grant.action));
+            if grant.includes_aws && matches!(grant.action, Action::Receive | Action::Subscribe) {
                 required.extend([(Shadows, Read), (Devices, Read)]);
             }
             if is_request {
                 required.extend([(Shadows, Write), (Devices, Write)]);
             }
-            if is_request && excess.includes_delete {
+            if is_request && grant.includes_delete {
                 required.push((Shadows, Delete));
             }
         }

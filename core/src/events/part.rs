@@ -207,31 +207,31 @@ impl EventPart {
 
     /// Returns whether a later part reuses the ID for a different person. A face must never be
     /// stored under another person's name.
-    pub(super) fn conflicts_with(&self, later: &Self) -> bool {
-        let kinds = self.kind.as_ref().zip(later.kind.as_ref());
-        match (&self.person, &later.person) {
-            (Some(own), Some(other)) => own != other,
-            (None, Some(_)) => kinds.is_some_and(|(own, other)| own != other),
+    pub(super) fn conflicts_with(&self, newer_part: &Self) -> bool {
+        let kinds = self.kind.as_ref().zip(newer_part.kind.as_ref());
+        match (&self.person, &newer_part.person) {
+            (Some(existing), Some(incoming)) => existing != incoming,
+            (None, Some(_)) => kinds.is_some_and(|(existing, incoming)| existing != incoming),
             (_, None) => false,
         }
     }
 
     /// Merges a later part.
-    pub(super) fn merge(self, later: Self) -> Result<Self, EventError> {
-        if self.conflicts_with(&later) {
+    pub(super) fn merge(self, newer_part: Self) -> Result<Self, EventError> {
+        if self.conflicts_with(&newer_part) {
             return Ok(self);
         }
 
-        let mut attachments = later.attachments;
+        let mut attachments = newer_part.attachments;
         attachments.extend(self.attachments);
         let merged = Self {
             id: self.id,
-            kind: self.kind.or(later.kind),
-            at: self.at.or(later.at),
-            ended_at: self.ended_at.or(later.ended_at),
-            person: self.person.or(later.person),
-            confidence: self.confidence.or(later.confidence),
-            data: self.data.merge(&later.data)?,
+            kind: self.kind.or(newer_part.kind),
+            at: self.at.or(newer_part.at),
+            ended_at: self.ended_at.or(newer_part.ended_at),
+            person: self.person.or(newer_part.person),
+            confidence: self.confidence.or(newer_part.confidence),
+            data: self.data.merge(&newer_part.data)?,
             attachments,
         };
         merged.check().map(|()| merged)

@@ -134,7 +134,8 @@ pub(crate) fn check_parent(
 
 /// Adds the placeholder to a group that loses its last `Allow`. Its devices would otherwise get the default policy.
 pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, new_spec: &mut JsonObject) {
-    let restricts = |policies: &[Name]| policies.iter().any(|policy| !catalog.is_deny_only(policy));
+    let has_allow_policy =
+        |policies: &[Name]| policies.iter().any(|policy| !catalog.is_deny_only(policy));
     if !catalog.is_restricting_group(name) {
         return;
     }
@@ -146,7 +147,7 @@ pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, new_spec: &mu
         .unwrap_or_default();
     let has_room = group.query.is_none() && group.policies.len() < POLICIES_MAX;
 
-    if has_room && !restricts(&group.policies) && !restricts(&inherited) {
+    if has_room && !has_allow_policy(&group.policies) && !has_allow_policy(&inherited) {
         let policies = group
             .policies
             .iter()

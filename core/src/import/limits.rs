@@ -19,24 +19,29 @@ pub struct LimitUse {
 }
 
 pub fn limit_uses(catalog: &Catalog, kind: Kind, name: &Name, next: &Resource) -> Vec<LimitUse> {
-    let limit = |unit: &str, max, used, needed| LimitUse {
+    let build_limit_use = |unit: &str, max, used, additional| LimitUse {
         unit: unit.to_owned(),
         max,
         used,
-        needed,
+        needed: additional,
     };
 
     let current = catalog.get_stored(kind, name);
-    let freed = current.map_or(0, |current| resource_bytes(name, current));
-    let growth = resource_bytes(name, next).saturating_sub(freed);
-    let mut uses = vec![limit("bytes", BYTES_MAX, catalog.bytes(), growth)];
+    let freed_bytes = current.map_or(0, |current| resource_bytes(name, current));
+    let growth = resource_bytes(name, next).saturating_sub(freed_bytes);
+    let mut uses = vec![build_limit_use("bytes", BYTES_MAX, catalog.bytes(), growth)];
     if current.is_some() {
         return uses;
     }
 
-    uses.push(limit("resources", RESOURCES_MAX, catalog.len(), 1));
+    uses.push(build_limit_use(
+        "resources",
+        RESOURCES_MAX,
+        catalog.len(),
+        1,
+    ));
     if kind == Kind::Rule {
-        uses.push(limit(
+        uses.push(build_limit_use(
             "rules",
             RULES_MAX,
             catalog.list(kind, None).count(),
@@ -44,7 +49,12 @@ pub fn limit_uses(catalog: &Catalog, kind: Kind, name: &Name, next: &Resource) -
         ));
     } else if kind == Kind::Group && Group::from_resource(next).query.is_some() {
         let count = catalog.groups_with_query().count();
-        uses.push(limit("groups with a query", DYNAMIC_GROUPS_MAX, count, 1));
+        uses.push(build_limit_use(
+            "groups with a query",
+            DYNAMIC_GROUPS_MAX,
+            count,
+            1,
+        ));
     }
     uses
 }

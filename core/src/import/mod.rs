@@ -47,7 +47,7 @@ impl SourceId {
     pub fn is_same(&self, other: &Self) -> bool {
         self.region == other.region
             && match (&self.account, &other.account) {
-                (Some(own), Some(other)) => own == other,
+                (Some(account), Some(other)) => account == other,
                 _ => self.endpoint == other.endpoint,
             }
     }

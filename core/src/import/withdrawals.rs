@@ -135,37 +135,48 @@ impl AccessGain {
 
 impl Baseline {
     /// Runs after [`Self::track_edits`]. `denies` gets the name and the inline document of a policy.
-    pub fn track_withdrawals(&mut self, local: &Fields, denies: impl Fn(&str, &str) -> bool) {
+    pub fn track_withdrawals(&mut self, local: &Fields, has_deny: impl Fn(&str, &str) -> bool) {
         let has_own_status = !self.matches(local, STATUS);
-        let own = &mut self.withdrawals;
-        own.is_disabled = !is_active(local) && (own.is_disabled || has_own_status);
+        let withdrawals = &mut self.withdrawals;
+        withdrawals.is_disabled = !is_active(local) && (withdrawals.is_disabled || has_own_status);
 
         let things = self.hashes.keys().filter(|field| field.starts_with(THING));
-        own.things
+        withdrawals
+            .things
             .extend(things.filter(|field| !local.contains_key(*field)).cloned());
 
         let is_imported = |name: &str| self.hashes.contains_key(&format!("{POLICY} {name}"));
         // An inactive certificate gets the source's attachments unchecked, so they end no withdrawal.
         if is_active(local) {
-            own.things.retain(|field| !local.contains_key(field));
-            own.denials
+            withdrawals
+                .things
+                .retain(|field| !local.contains_key(field));
+            withdrawals
+                .denials
                 .retain(|name| local.contains_key(&format!("{POLICY} {name}")));
         }
         for (name, document) in names_in(local, POLICY) {
-            if !is_imported(name) && denies(name, document) {
-                own.denials.insert(name.to_owned());
+            if !is_imported(name) && has_deny(name, document) {
+                withdrawals.denials.insert(name.to_owned());
             }
         }
 
-        let is_first = self.hashes.is_empty() || (own.narrowed.is_empty() && !own.is_unrecorded);
-        own.narrowed
+        let is_first = self.hashes.is_empty()
+            || (withdrawals.narrowed.is_empty() && !withdrawals.is_unrecorded);
+        withdrawals
+            .narrowed
             .extend(self.edits.keys().filter(|name| is_imported(name)).cloned());
-        own.narrowed.retain(|name| self.edits.contains_key(name));
-        own.inherited.retain(|name| self.edits.contains_key(name));
-        if own.narrowed.is_empty() && !own.is_unrecorded {
-            own.kept.clear();
+        withdrawals
+            .narrowed
+            .retain(|name| self.edits.contains_key(name));
+        withdrawals
+            .inherited
+            .retain(|name| self.edits.contains_key(name));
+        if withdrawals.narrowed.is_empty() && !withdrawals.is_unrecorded {
+            withdrawals.kept.clear();
         } else if is_first || is_active(local) {
-            own.kept
+            withdrawals
+                .kept
                 .extend(names_in(local, POLICY).map(|(name, _)| name.to_owned()));
         }
         self.track_former_fields(local);
@@ -238,11 +249,11 @@ impl Baseline {
         successor: &Fields,
         gained_policies: &Fields,
     ) -> Option<String> {
-        let own = &self.withdrawals;
-        if own.is_disabled {
+        let withdrawals = &self.withdrawals;
+        if withdrawals.is_disabled {
             return Some("was deactivated, revoked or deleted".to_owned());
         }
-        if let Some(thing) = own
+        if let Some(thing) = withdrawals
             .things
             .iter()
             .find(|field| successor.contains_key(*field))
@@ -250,20 +261,20 @@ impl Baseline {
             return Some(format!("was detached from the {thing}"));
         }
 
-        let mut denials: Vec<&str> = own.denials.iter().map(String::as_str).collect();
+        let mut denials: Vec<&str> = withdrawals.denials.iter().map(String::as_str).collect();
         denials.retain(|name| !successor.contains_key(&format!("{POLICY} {name}")));
         if !denials.is_empty() {
             return Some(format!("got a Deny ({})", denials.join(", ")));
         }
 
-        if own.narrowed.is_empty() && !own.is_unrecorded {
+        if withdrawals.narrowed.is_empty() && !withdrawals.is_unrecorded {
             return None;
         }
         // An unknown policy may be the edited one under a new name.
         let (name, _) = names_in(gained_policies, POLICY).find(|(name, document)| {
             match self.edits.get(*name) {
                 Some(edit) => edit.document.as_deref() != Some(*document),
-                None => !own.kept.contains(*name),
+                None => !withdrawals.kept.contains(*name),
             }
         })?;
         Some(format!("lacks the source's policy {name}, and was changed"))
@@ -304,7 +315,7 @@ impl Baseline {
         self.withdrawals.blocker = certificate;
     }
 
-    pub fn waive(&mut self, withdrawal: String) {
+    pub fn ignore_withdrawals_of(&mut self, withdrawal: String) {
         self.withdrawals.waived.insert(withdrawal);
     }
 

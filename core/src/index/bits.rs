@@ -5,7 +5,7 @@ pub(super) struct BitSet(Vec<u64>);
 
 impl BitSet {
     pub(super) fn insert(&mut self, number: u32) {
-        let (word, bit) = word_and_mask(number);
+        let (word, mask) = word_and_mask(number);
         if word >= self.0.len() {
             let missing = word + 1 - self.0.len();
             // Grow by only a little, because devices arrive one at a time and there are many sets.
@@ -16,20 +16,20 @@ impl BitSet {
         }
 
         if let Some(word) = self.0.get_mut(word) {
-            *word |= bit;
+            *word |= mask;
         }
     }
 
     pub(super) fn remove(&mut self, number: u32) {
-        let (word, bit) = word_and_mask(number);
+        let (word, mask) = word_and_mask(number);
         if let Some(word) = self.0.get_mut(word) {
-            *word &= !bit;
+            *word &= !mask;
         }
     }
 
     pub(super) fn contains(&self, number: u32) -> bool {
-        let (word, bit) = word_and_mask(number);
-        self.0.get(word).is_some_and(|word| word & bit != 0)
+        let (word, mask) = word_and_mask(number);
+        self.0.get(word).is_some_and(|word| word & mask != 0)
     }
 
     /// Returns whether inserting this number would grow the set.

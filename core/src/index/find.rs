@@ -20,29 +20,29 @@ pub type Metrics<'a> = &'a dyn Fn(&DeviceId, &str) -> Option<f64>;
 /// (`undecided`).
 #[derive(Clone, Debug, Default)]
 pub(super) struct MatchSets {
-    pub(super) definite: BitSet,
+    pub(super) matching: BitSet,
     pub(super) undecided: BitSet,
 }
 
 impl MatchSets {
     fn intersect_with(&mut self, mut other: Self) {
         if !self.undecided.is_empty() || !other.undecided.is_empty() {
-            self.undecided.union_with(&self.definite);
-            other.undecided.union_with(&other.definite);
+            self.undecided.union_with(&self.matching);
+            other.undecided.union_with(&other.matching);
             self.undecided.intersect_with(&other.undecided);
         }
-        self.definite.intersect_with(&other.definite);
-        self.undecided.difference_with(&self.definite);
+        self.matching.intersect_with(&other.matching);
+        self.undecided.difference_with(&self.matching);
     }
 
     fn union_with(&mut self, other: &Self) {
-        self.definite.union_with(&other.definite);
+        self.matching.union_with(&other.matching);
         self.undecided.union_with(&other.undecided);
-        self.undecided.difference_with(&self.definite);
+        self.undecided.difference_with(&self.matching);
     }
 
     fn is_empty(&self) -> bool {
-        self.definite.is_empty() && self.undecided.is_empty()
+        self.matching.is_empty() && self.undecided.is_empty()
     }
 }
 
@@ -85,7 +85,7 @@ impl Index {
 
     pub(super) fn match_all(&self) -> MatchSets {
         MatchSets {
-            definite: self.present.clone(),
+            matching: self.present.clone(),
             undecided: BitSet::default(),
         }
     }
@@ -96,13 +96,13 @@ impl Index {
         // One pass over the devices, instead of one for each ID.
         if let Some(ids) = node.id_list() {
             let mut id = String::new();
-            let definite = self.present.iter().filter(|number| {
+            let matching = self.present.iter().filter(|number| {
                 self.id(*number).clone_into(&mut id);
                 id.make_ascii_lowercase();
                 ids.contains(id.as_str()) == expected
             });
             return MatchSets {
-                definite: definite.collect(),
+                matching: matching.collect(),
                 undecided: BitSet::default(),
             };
         }
@@ -151,7 +151,7 @@ impl Index {
         };
         let mut matches = self.match_field(field, &filter);
         if let Field::Metric(name) = field {
-            matches.definite = self.scan(&filter, |number| {
+            matches.matching = self.scan(&filter, |number| {
                 metrics(self.device(number)?, name).map(Value::Number)
             });
         }
@@ -160,8 +160,8 @@ impl Index {
         }
 
         let mut complement = self.match_all();
-        complement.definite.difference_with(&matches.definite);
-        complement.definite.difference_with(&matches.undecided);
+        complement.matching.difference_with(&matches.matching);
+        complement.matching.difference_with(&matches.undecided);
         complement.undecided = matches.undecided;
         complement
     }
@@ -176,9 +176,9 @@ impl Index {
                 }
             },
             Field::Id => {
-                matches.definite = self.scan(filter, |number| Some(Value::Text(self.id(number))));
+                matches.matching = self.scan(filter, |number| Some(Value::Text(self.id(number))));
             },
-            Field::Position => matches.definite = self.scan(filter, |number| self.position(number)),
+            Field::Position => matches.matching = self.scan(filter, |number| self.position(number)),
             Field::State
             | Field::Reason
             | Field::Flapping
@@ -187,7 +187,7 @@ impl Index {
             | Field::Connected
             | Field::DisconnectReason => matches = self.match_status(field, filter),
             Field::ConnectionChanged => {
-                matches.definite = self.scan(filter, |number| self.changed_at(number));
+                matches.matching = self.scan(filter, |number| self.changed_at(number));
             },
             // It changes with every packet, so the index does not keep it.
             Field::LastSeen => matches.undecided = self.present.clone(),
@@ -214,7 +214,7 @@ impl Index {
             Field::Metric(_) | Field::Unsupported(_) => {},
         }
 
-        matches.undecided.difference_with(&matches.definite);
+        matches.undecided.difference_with(&matches.matching);
         matches
     }
 
@@ -251,7 +251,7 @@ impl Index {
             if depends_on_flapping && status.is_flapping() {
                 matches.undecided.union_with(devices);
             } else if status.any(field, &mut |value| (filter.predicate)(value)) == Some(true) {
-                matches.definite.union_with(devices);
+                matches.matching.union_with(devices);
             }
         }
         matches
@@ -278,11 +278,11 @@ impl IndexMatches<'_> {
             order.partition_point(|number| self.index.id(*number) <= after)
         });
         let MatchSets {
-            definite,
+            matching,
             undecided,
         } = &self.sets;
         let rest = order.get(start..).unwrap_or_default().iter();
-        rest.filter(|number| definite.contains(**number) || undecided.contains(**number))
+        rest.filter(|number| matching.contains(**number) || undecided.contains(**number))
             .take(limit)
             .filter_map(|number| self.index.device(*number).cloned())
             .collect()
@@ -291,13 +291,13 @@ impl IndexMatches<'_> {
     /// Returns the unsorted keys, including undecided devices. For `last_seen`, a key has the time
     /// in the record.
     pub fn sort_keys(mut self, field: SortField) -> Vec<SortKey> {
-        self.sets.definite.union_with(&self.sets.undecided);
-        self.index.sort_keys(&self.sets.definite, field)
+        self.sets.matching.union_with(&self.sets.undecided);
+        self.index.sort_keys(&self.sets.matching, field)
     }
 
     /// Adds the matches to a map, and returns the undecided devices.
     pub fn draw(&self, view: &MapView, map: &mut DeviceMap) -> Vec<DeviceId> {
-        self.index.draw(&self.sets.definite, view, map);
+        self.index.draw(&self.sets.matching, view, map);
         let undecided = self.sets.undecided.iter();
         undecided
             .filter_map(|number| self.index.device(number).cloned())
@@ -308,22 +308,22 @@ impl IndexMatches<'_> {
     /// instead of counted.
     pub fn tally(&self, group_by: Option<&Field>) -> (Tally, Vec<DeviceId>) {
         let MatchSets {
-            mut definite,
+            mut matching,
             mut undecided,
         } = self.sets.clone();
         if let Some(field) = group_by {
             let mut unindexed = self.index.unindexed(field);
-            unindexed.intersect_with(&definite);
+            unindexed.intersect_with(&matching);
             undecided.union_with(&unindexed);
-            definite.difference_with(&unindexed);
+            matching.difference_with(&unindexed);
         }
 
         let mut tally = Tally {
-            count: definite.len() as u64,
+            count: matching.len() as u64,
             ..Tally::default()
         };
         if let Some(field) = group_by {
-            let with_value = self.index.count_by_value(field, &definite, &mut tally);
+            let with_value = self.index.count_by_value(field, &matching, &mut tally);
             tally.without = tally.count - with_value;
         }
 

@@ -146,7 +146,7 @@ impl DeviceMap {
     pub fn add(&mut self, view: &MapView, device: &DeviceId, queryable: &QueryableDevice<'_>) {
         let attributes = &queryable.record.attributes;
         let site_position = || view.sites.get(attributes.site.as_deref()?).copied();
-        self.place(
+        self.add_device(
             view,
             device,
             attributes.position().or_else(site_position),
@@ -154,7 +154,7 @@ impl DeviceMap {
         );
     }
 
-    fn place(
+    fn add_device(
         &mut self,
         view: &MapView,
         device: &DeviceId,
@@ -214,7 +214,7 @@ impl Index {
             for number in devices.iter().filter(|number| selected.contains(*number)) {
                 if let Some(device) = self.device(number) {
                     let location = positions.get(number as usize).copied().flatten();
-                    map.place(view, device, location, status.presence());
+                    map.add_device(view, device, location, status.presence());
                 }
             }
         }

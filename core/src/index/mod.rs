@@ -254,7 +254,7 @@ fn each_value(device: &QueryableDevice<'_>, visit: &mut dyn FnMut(Field, Option<
     }
 
     let attributes = &device.record.attributes;
-    for (name, value) in attributes.facts() {
+    for (name, value) in attributes.derived_fields() {
         visit(Field::Fact(name.into()), Some(Value::Text(value)));
     }
 

@@ -57,20 +57,20 @@ impl Index {
         groups: &mut GroupCounts,
     ) -> Vec<DeviceId> {
         let MatchSets {
-            mut definite,
+            matching: mut population,
             mut undecided,
         } = self.probe_population(probe, group_by);
 
         let mut verdicts = VerdictSets::default();
         match &probe.concern {
-            DeviceCondition::Offline => self.classify_by_presence(&definite, now, &mut verdicts),
+            DeviceCondition::Offline => self.classify_by_presence(&population, now, &mut verdicts),
             DeviceCondition::Matches(query) => {
-                let mut matched = self.evaluate(query.tree(), true, &|_, _| None);
-                matched.undecided.intersect_with(&definite);
-                definite.difference_with(&matched.undecided);
-                undecided.union_with(&matched.undecided);
-                matched.definite.intersect_with(&definite);
-                verdicts.affected = matched.definite;
+                let mut query_sets = self.evaluate(query.tree(), true, &|_, _| None);
+                query_sets.undecided.intersect_with(&population);
+                population.difference_with(&query_sets.undecided);
+                undecided.union_with(&query_sets.undecided);
+                query_sets.matching.intersect_with(&population);
+                verdicts.affected = query_sets.matching;
             },
             DeviceCondition::Metric { .. } | DeviceCondition::Absent { .. } => {
                 let mut never_online = BitSet::default();
@@ -78,7 +78,7 @@ impl Index {
                 for (_, devices) in statuses.filter(|(status, _)| !status.was_online_here()) {
                     never_online.union_with(devices);
                 }
-                for (number, device) in definite
+                for (number, device) in population
                     .iter()
                     .filter_map(|number| Some((number, self.device(number)?)))
                 {
@@ -89,10 +89,10 @@ impl Index {
                         },
                     );
                 }
-                definite.difference_with(&verdicts.uncounted);
+                population.difference_with(&verdicts.uncounted);
             },
         }
-        verdicts.population = definite;
+        verdicts.population = population;
 
         let tracked = groups.tracked.iter().flat_map(|tracked| tracked.iter());
         let tracked = tracked.filter_map(|id| self.order.get(self.search_order(id).ok()?).copied());
@@ -109,8 +109,8 @@ impl Index {
                 }
             }
         } else {
-            let all = PostingList::Many(Box::new(verdicts.population.clone()));
-            self.add_group(Value::Text(""), &all, &verdicts, groups);
+            let all_devices = PostingList::Many(Box::new(verdicts.population.clone()));
+            self.add_group(Value::Text(""), &all_devices, &verdicts, groups);
         }
 
         undecided
@@ -129,15 +129,15 @@ impl Index {
         for (status, devices) in &self.by_status {
             let is_new = status.presence() == Presence::Never && probe.concern.metric().is_none();
             if is_new || status.is_in_maintenance() {
-                population.definite.difference_with(devices);
+                population.matching.difference_with(devices);
                 population.undecided.difference_with(devices);
             }
         }
 
         if let Some(field) = group_by {
             let mut unindexed = self.unindexed(field);
-            unindexed.intersect_with(&population.definite);
-            population.definite.difference_with(&unindexed);
+            unindexed.intersect_with(&population.matching);
+            population.matching.difference_with(&unindexed);
             population.undecided.union_with(&unindexed);
         }
         population

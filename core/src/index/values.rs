@@ -139,7 +139,7 @@ impl Values {
     ) {
         for (value, postings) in self.with_prefix(field, &filter.prefix) {
             match value {
-                Some(value) if (filter.predicate)(value) => postings.add_to(&mut matches.definite),
+                Some(value) if (filter.predicate)(value) => postings.add_to(&mut matches.matching),
                 Some(_) => {},
                 None => postings.add_to(&mut matches.undecided),
             }

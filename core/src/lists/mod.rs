@@ -59,8 +59,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// Returns whether an entry's model matches the requested one. `None` matches any.
-pub fn matches_model(model: Option<&str>, wanted: Option<&str>) -> bool {
+pub fn matches_model(model: Option<&str>, expected: Option<&str>) -> bool {
     model
-        .zip(wanted)
-        .is_none_or(|(model, wanted)| model.eq_ignore_ascii_case(wanted))
+        .zip(expected)
+        .is_none_or(|(model, expected)| model.eq_ignore_ascii_case(expected))
 }

@@ -72,7 +72,7 @@ impl Status {
     }
 
     /// Whether the device got this version from this source, since its last full sync.
-    pub fn continues(&self, source: &Source, since: u64) -> bool {
+    pub fn can_resume_from(&self, source: &Source, since: u64) -> bool {
         let mut since_full = self.sync_history.split_inclusive(|delivery| delivery.full);
         let delivered = since_full.next().unwrap_or_default();
         let is_known = if self.since_version == since {
@@ -101,7 +101,7 @@ impl Status {
         }
 
         Self {
-            reset: !self.continues(&source, since) || since > diff.version,
+            reset: !self.can_resume_from(&source, since) || since > diff.version,
             source,
             sync_version: diff.version,
             since_version: since,

@@ -101,16 +101,16 @@ fn retain_replicas(
     let mut ranked: Vec<NodeId> = set.iter().copied().collect();
     ranked.sort_by_key(|node| Reverse(rank(shard, *node)));
 
-    let mut kept = BTreeSet::new();
+    let mut retained_nodes = BTreeSet::new();
     for node in ranked {
         let Some(zone) = zones.get(&node) else {
             continue;
         };
-        if kept.len() < count && in_zone(&kept, zones, zone) < zone_max {
-            kept.insert(node);
+        if retained_nodes.len() < count && in_zone(&retained_nodes, zones, zone) < zone_max {
+            retained_nodes.insert(node);
         }
     }
-    kept
+    retained_nodes
 }
 
 /// Picks a node for a missing replica: the best-ranked one below its fair share, or else the least

@@ -181,7 +181,7 @@ impl<'a> PlanningPass<'a> {
         group: &ObservedGroup,
     ) -> bool {
         let is_unhealthy = self.observed.is_unhealthy(group.leader);
-        let cuts = self.observed.cuts(group.leader);
+        let cuts = self.observed.cut_link_count(group.leader);
         if !is_unhealthy && cuts == 0 || group.joint || !self.observed.has_healthy_quorum(group) {
             return false;
         }
@@ -190,10 +190,10 @@ impl<'a> PlanningPass<'a> {
         let candidates = self
             .leader_candidates(row, group)
             .filter(|node| !self.observed.is_unhealthy(*node))
-            .filter(|node| is_unhealthy || self.observed.cuts(*node) < cuts);
+            .filter(|node| is_unhealthy || self.observed.cut_link_count(*node) < cuts);
         let Some(to) = candidates.min_by_key(|node| {
             (
-                self.observed.cuts(*node),
+                self.observed.cut_link_count(*node),
                 self.is_drained(*node),
                 load(node),
             )
@@ -230,7 +230,7 @@ impl<'a> PlanningPass<'a> {
             return false;
         };
         if self.is_drained(group.leader)
-            && self.observed.cuts(to) > self.observed.cuts(group.leader)
+            && self.observed.cut_link_count(to) > self.observed.cut_link_count(group.leader)
         {
             return false;
         }
@@ -247,7 +247,7 @@ impl<'a> PlanningPass<'a> {
             let is_not_preferred = row.preferred() != Some(*node);
             (
                 self.observed.is_unhealthy(*node),
-                self.observed.cuts(*node),
+                self.observed.cut_link_count(*node),
                 self.is_drained(*node),
                 is_not_preferred,
                 leader_count(node),
@@ -273,7 +273,7 @@ impl<'a> PlanningPass<'a> {
             let bridges_cut = self.is_drained(*node)
                 && row.replicas.contains(node)
                 && !self.observed.is_unhealthy(*node)
-                && self.observed.cuts(*node) < self.observed.cuts(group.leader);
+                && self.observed.cut_link_count(*node) < self.observed.cut_link_count(group.leader);
             *node != group.leader
                 && (is_active || bridges_cut)
                 && group.voters.contains(node)
@@ -413,7 +413,8 @@ impl<'a> PlanningPass<'a> {
         let is_eligible = is_caught_up
             && !self.observed.is_unhealthy(to)
             && self.observed.has_healthy_quorum(observed);
-        let is_linked = self.observed.cuts(to) <= self.observed.cuts(observed.leader);
+        let is_linked =
+            self.observed.cut_link_count(to) <= self.observed.cut_link_count(observed.leader);
 
         if is_active
             && is_eligible

@@ -32,14 +32,14 @@ impl Link {
         Self(first.min(second), first.max(second))
     }
 
-    pub const fn ends(self) -> [NodeId; 2] {
+    pub const fn endpoints(self) -> [NodeId; 2] {
         [self.0, self.1]
     }
 
     /// Returns the other end, if `node` is one of the two.
     pub fn peer_of(self, node: NodeId) -> Option<NodeId> {
         let other = if node == self.0 { self.1 } else { self.0 };
-        self.ends().contains(&node).then_some(other)
+        self.endpoints().contains(&node).then_some(other)
     }
 }
 
@@ -90,7 +90,7 @@ struct CheckCounts {
     /// Checks since the last failed one.
     age: u32,
     /// Those of them in which the link worked or an end was down.
-    passed: u32,
+    succeeded: u32,
 }
 
 /// Turns a series of checks into a [`LinkStatus`].
@@ -109,36 +109,40 @@ impl LinkTracker {
         self.links.keys().copied()
     }
 
-    pub fn record(&mut self, me: NodeId, map: &ClusterMap, check: &LinkCheck) -> LinkStatus {
-        let mut failed = BTreeSet::new();
+    pub fn record(&mut self, local_id: NodeId, map: &ClusterMap, check: &LinkCheck) -> LinkStatus {
+        let mut failed_links = BTreeSet::new();
         self.owners.retain(|node| !check.reports.contains_key(node));
         for (node, report) in &check.reports {
             // A node without a report is dead, paused or overloaded. Its links prove nothing.
-            let running = report
+            let running_peers = report
                 .unreachable
                 .iter()
                 .filter(|peer| check.reports.contains_key(peer));
-            failed.extend(running.map(|peer| Link::new(*node, *peer)));
+            failed_links.extend(running_peers.map(|peer| Link::new(*node, *peer)));
             self.owners.extend(report.owns_shards.then_some(*node));
         }
 
         self.links.retain(|link, counts| {
-            let ends = link.ends();
-            let has_result = ends.iter().all(|end| check.reports.contains_key(end))
-                || ends.iter().any(|end| check.down.contains(end));
+            let link_nodes = link.endpoints();
+            let has_result = link_nodes
+                .iter()
+                .all(|endpoint| check.reports.contains_key(endpoint))
+                || link_nodes
+                    .iter()
+                    .any(|endpoint| check.down.contains(endpoint));
             counts.age += 1;
-            counts.passed += u32::from(has_result);
-            let has_ended = counts.passed >= HEALED_CHECKS || counts.age >= EXPIRY_CHECKS;
-            failed.contains(link) || counts.failed >= CUT_CHECKS && !has_ended
+            counts.succeeded += u32::from(has_result);
+            let has_ended = counts.succeeded >= HEALED_CHECKS || counts.age >= EXPIRY_CHECKS;
+            failed_links.contains(link) || counts.failed >= CUT_CHECKS && !has_ended
         });
 
         self.checks = self.checks.wrapping_add(1);
         let weight = u32::from(self.checks.is_multiple_of(check.slowdown.max(1)));
-        for link in failed {
+        for link in failed_links {
             let counts = self.links.entry(link).or_default();
             counts.failed = counts.failed.saturating_add(weight);
             counts.age = 0;
-            counts.passed = 0;
+            counts.succeeded = 0;
         }
         self.isolated_checks = if is_isolated(map, check) {
             self.isolated_checks.saturating_add(weight)
@@ -149,7 +153,7 @@ impl LinkTracker {
         let partition = if self.isolated_checks >= ISOLATED_CHECKS {
             Some(Partition::Isolated)
         } else {
-            self.cut_from(me, map).map(Partition::CutFrom)
+            self.cut_from(local_id, map).map(Partition::CutFrom)
         };
         LinkStatus {
             cuts: self.failed_for(CUT_CHECKS),
@@ -166,13 +170,13 @@ impl LinkTracker {
     }
 
     /// Returns the node across a lasting cut, if the clients of `me` should move because of it.
-    fn cut_from(&self, me: NodeId, map: &ClusterMap) -> Option<NodeId> {
+    fn cut_from(&self, local_id: NodeId, map: &ClusterMap) -> Option<NodeId> {
         let peer = self
             .failed_for(LASTING_CHECKS)
             .iter()
-            .find_map(|link| link.peer_of(me))?;
-        let vacated = gateways_to_vacate(map, &self.failed_for(CUT_CHECKS), &self.owners);
-        vacated.contains(&me).then_some(peer)
+            .find_map(|link| link.peer_of(local_id))?;
+        let vacated_gateways = gateways_to_vacate(map, &self.failed_for(CUT_CHECKS), &self.owners);
+        vacated_gateways.contains(&local_id).then_some(peer)
     }
 }
 
@@ -185,7 +189,7 @@ impl LinkStatus {
         let serving = &active_nodes(map, |_| true) - &vacated;
 
         let mut counts = BTreeMap::new();
-        for [first, second] in self.cuts.iter().map(|link| link.ends()) {
+        for [first, second] in self.cuts.iter().map(|link| link.endpoints()) {
             for (node, peer) in [(first, second), (second, first)] {
                 if serving.contains(&peer) {
                     *counts.entry(node).or_default() += 1;
@@ -216,32 +220,36 @@ fn gateways_to_vacate(
 ) -> BTreeSet<NodeId> {
     let gateways = active_nodes(map, |roles| roles.gateway);
     let hosts = active_nodes(map, |roles| roles.shards);
-    let needed = &gateways | owners;
-    let mut open_cuts = cuts.clone();
-    open_cuts.retain(|link| link.ends().iter().all(|end| needed.contains(end)));
+    let required_nodes = &gateways | owners;
+    let mut remaining_cuts = cuts.clone();
+    remaining_cuts.retain(|link| {
+        link.endpoints()
+            .iter()
+            .all(|endpoint| required_nodes.contains(endpoint))
+    });
 
-    let mut chosen = BTreeSet::new();
-    while let Some(worst) = open_cuts
+    let mut to_vacate = BTreeSet::new();
+    while let Some(worst_gateway) = remaining_cuts
         .iter()
-        .flat_map(|link| link.ends())
+        .flat_map(|link| link.endpoints())
         .filter(|node| gateways.contains(node))
         .max_by_key(|node| {
             (
-                count_cuts(&open_cuts, *node),
+                count_cuts(&remaining_cuts, *node),
                 !owners.contains(node),
                 !hosts.contains(node),
                 *node,
             )
         })
     {
-        open_cuts.retain(|link| link.peer_of(worst).is_none());
-        chosen.insert(worst);
+        remaining_cuts.retain(|link| link.peer_of(worst_gateway).is_none());
+        to_vacate.insert(worst_gateway);
     }
 
-    if chosen.len() * 2 > gateways.len() {
-        chosen.clear();
+    if to_vacate.len() * 2 > gateways.len() {
+        to_vacate.clear();
     }
-    chosen
+    to_vacate
 }
 
 /// A node that reaches most shard owners keeps working without the meta group.

@@ -82,7 +82,7 @@ pub struct Observed {
 
 impl Observed {
     /// Counts the serving nodes that have no link to this one.
-    pub(super) fn cuts(&self, node: NodeId) -> usize {
+    pub(super) fn cut_link_count(&self, node: NodeId) -> usize {
         self.cut_links.get(&node).copied().unwrap_or_default()
     }
 

@@ -55,13 +55,14 @@ pub fn target(
         .map(|(shard, row)| (*shard, row))
         .collect();
     let holders = zones(map, |node| node.profile.roles.shards);
-    let mut targets: BTreeMap<_, _> = place(&shards, &holders, down, lost, replica_count(map))
-        .into_iter()
-        .map(|(shard, replicas)| {
-            let learners = Vec::new();
-            (shard, Target { replicas, learners })
-        })
-        .collect();
+    let mut targets: BTreeMap<_, _> =
+        place_replicas(&shards, &holders, down, lost, replica_count(map))
+            .into_iter()
+            .map(|(shard, replicas)| {
+                let learners = Vec::new();
+                (shard, Target { replicas, learners })
+            })
+            .collect();
 
     if let Some(row) = map.shards.get(&ShardId::META) {
         targets.insert(ShardId::META, meta(map, row, down, lost));
@@ -85,14 +86,17 @@ fn meta(
     down: &BTreeSet<NodeId>,
     lost: &BTreeSet<NodeId>,
 ) -> Target {
-    let holders = zones(map, |node| node.profile.roles.voter);
-    let available = holders.keys().filter(|node| !lost.contains(node)).count();
+    let eligible_nodes = zones(map, |node| node.profile.roles.voter);
+    let available = eligible_nodes
+        .keys()
+        .filter(|node| !lost.contains(node))
+        .count();
     // Use fewer voters if enough nodes remain, to avoid waiting for a lost one.
-    let count = meta_voter_count(available.max(REPLICAS).min(holders.len()));
+    let count = meta_voter_count(available.max(REPLICAS).min(eligible_nodes.len()));
 
     let shards = BTreeMap::from([(ShardId::META, row)]);
-    let placed = place(&shards, &holders, down, lost, count);
-    let replicas = placed.into_values().next().unwrap_or_default();
+    let placements = place_replicas(&shards, &eligible_nodes, down, lost, count);
+    let replicas = placements.into_values().next().unwrap_or_default();
 
     // Every participating node needs a copy of the map, even without another role.
     let participates = |node: &Node| {
@@ -121,9 +125,9 @@ fn zones(map: &ClusterMap, has_role: impl Fn(&Node) -> bool) -> Zones<'_> {
         .collect()
 }
 
-fn place(
+fn place_replicas(
     rows: &BTreeMap<ShardId, &Assignment>,
-    holders: &Zones<'_>,
+    eligible_nodes: &Zones<'_>,
     down: &BTreeSet<NodeId>,
     lost: &BTreeSet<NodeId>,
     count: usize,
@@ -132,7 +136,7 @@ fn place(
         .iter()
         .map(|(shard, row)| (*shard, row.voters()))
         .collect();
-    let mut available = holders.clone();
+    let mut available = eligible_nodes.clone();
     available.retain(|node, _| !lost.contains(node));
     let mut sets = balance(&current, &available, down, count);
 
@@ -140,8 +144,8 @@ fn place(
         // Keep a lost node's replica if it has no replacement. Dropping it would only cost the node
         // its vote when it returns.
         let previous = current.get(shard).into_iter().flatten();
-        let lost = previous.filter(|node| lost.contains(node) && holders.contains_key(node));
-        let missing = count.min(holders.len()).saturating_sub(set.len());
+        let lost = previous.filter(|node| lost.contains(node) && eligible_nodes.contains_key(node));
+        let missing = count.min(eligible_nodes.len()).saturating_sub(set.len());
         set.extend(lost.take(missing));
         // No node can take the shard, so keep its assignment.
         if set.is_empty()

@@ -310,10 +310,10 @@ impl Compiled {
     pub(crate) fn may_publish_below(&self, prefix: &str) -> bool {
         // No topic contains NUL, so these match only wildcards: one for any length, and for any number of levels.
         let rules = self.rules.actions.get(Action::Publish.index());
-        let allows = |rest: &str| self.allows(Action::Publish, &[prefix, rest].concat());
+        let allows_suffix = |rest: &str| self.allows(Action::Publish, &[prefix, rest].concat());
         rules.is_some_and(|rules| rules.deny.is_empty() && rules.inverted.is_empty())
-            && allows("\0")
-            && allows(&"\0/".repeat(64))
+            && allows_suffix("\0")
+            && allows_suffix(&"\0/".repeat(64))
     }
 
     /// Authorizes a subscription. A policy can name a shared one with or without its group prefix.

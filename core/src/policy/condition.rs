@@ -229,11 +229,11 @@ impl Comparison {
             Self::Like | Self::Arn => {
                 Pattern::new(expected, |_| u16::MAX).matches(value, &NoValues)
             },
-            Self::Numeric(accepts) => {
+            Self::Numeric(accepts_ordering) => {
                 let numbers = value.parse::<f64>().ok().zip(text.parse::<f64>().ok());
                 numbers
                     .and_then(|(value, expected)| value.partial_cmp(&expected))
-                    .is_some_and(accepts)
+                    .is_some_and(accepts_ordering)
             },
             Self::Address => {
                 network(value)

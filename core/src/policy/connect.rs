@@ -28,7 +28,7 @@ impl Policy {
             .flat_map(|resource| client_patterns(resource))
             .filter_map(|pattern| example(&pattern, thing));
 
-        let absent: Vec<_> = self
+        let unset_variables: Vec<_> = self
             .variable_names()
             .iter()
             .filter(|name| {
@@ -42,7 +42,7 @@ impl Policy {
             .any(|client| {
                 let context = Context {
                     thing: thing.cloned(),
-                    resolved: absent.clone(),
+                    resolved: unset_variables.clone(),
                     ..Context::new(client)
                 };
                 let has_effect = |allow: bool| {

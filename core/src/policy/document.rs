@@ -339,11 +339,11 @@ impl<'a> Parts<'a> {
         for text in texts(fields, self.location, "NotResource")? {
             let error = |cause: &str| self.value_error("NotResource", text, cause);
             let parsed = resource::read(text, subject).map_err(|cause| error(&cause))?;
-            let applies = self
+            let has_matching_action = self
                 .actions
                 .iter()
                 .any(|(_, matched)| can_apply(matched, &parsed));
-            let Some(pattern) = parsed.into_local().filter(|_| applies) else {
+            let Some(pattern) = parsed.into_local().filter(|_| has_matching_action) else {
                 let hint = resource::unmatched_hint(text);
                 return Err(error(
                     hint.unwrap_or("no Action of this statement applies to this resource"),

@@ -38,7 +38,7 @@ pub(crate) struct CrossDeviceGrant {
 
 impl Policy {
     /// Lists what the `Allow` statements grant beyond the holder's own device. Ignores `Deny`, so it never reports too little.
-    pub(crate) fn overreach(&self, holder: Holder<'_>) -> Vec<CrossDeviceGrant> {
+    pub(crate) fn cross_device_grants(&self, holder: Holder<'_>) -> Vec<CrossDeviceGrant> {
         let mut grants = Vec::new();
         for statement in self.statements().iter().filter(|statement| statement.allow) {
             for resource in &statement.resources {
@@ -150,14 +150,20 @@ mod tests {
         );
         !Policy::parse(&document)
             .unwrap()
-            .overreach(holder)
+            .cross_device_grants(holder)
             .is_empty()
     }
 
     #[test]
     fn the_built_in_device_policy_reaches_only_its_own_device() {
-        assert_eq!(Policy::device_default().overreach(Holder::Device(None)), []);
-        assert_ne!(Policy::device_default().overreach(Holder::Any), []);
+        assert_eq!(
+            Policy::device_default().cross_device_grants(Holder::Device(None)),
+            []
+        );
+        assert_ne!(
+            Policy::device_default().cross_device_grants(Holder::Any),
+            []
+        );
     }
 
     #[test]

@@ -70,24 +70,24 @@ pub(crate) fn clean(text: &str, source: ArnScope<'_>) -> Result<CleanedDocument,
     }
 
     if let Some(statements) = document.get_mut("Statement") {
-        let mut kept = Vec::new();
+        let mut retained_statements = Vec::new();
         for (index, mut statement) in entries(statements).into_iter().enumerate() {
-            let place = PolicyLocation::Statement(index + 1);
+            let location = PolicyLocation::Statement(index + 1);
             let findings = if only_allows_connect(&statement) {
                 &mut warnings
             } else {
                 &mut problems
             };
-            if remove_domain_condition(&mut statement, place, findings)
-                && remove_transport_condition(&mut statement, place, &mut warnings)
-                && remove_foreign_arns(&mut statement, source, place, &mut warnings)
-                && remove_ineffective(&mut statement, place, &mut warnings)?
+            if remove_domain_condition(&mut statement, location, findings)
+                && remove_transport_condition(&mut statement, location, &mut warnings)
+                && remove_foreign_arns(&mut statement, source, location, &mut warnings)
+                && remove_ineffective(&mut statement, location, &mut warnings)?
             {
-                kept.push(statement);
+                retained_statements.push(statement);
             }
         }
         if !warnings.is_empty() || !problems.is_empty() {
-            *statements = kept.into();
+            *statements = retained_statements.into();
         }
     }
 
@@ -105,12 +105,12 @@ pub(crate) fn check_restrictions(document: &Value) -> Result<(), PolicyError> {
         if !restricts(&statement) {
             continue;
         }
-        let place = PolicyLocation::Statement(index + 1);
+        let location = PolicyLocation::Statement(index + 1);
         let original = read(&statement.to_string())?;
         let mut removed = Vec::new();
-        remove_ineffective(&mut statement, place, &mut removed)?;
+        remove_ineffective(&mut statement, location, &mut removed)?;
         if !removed.is_empty() {
-            document::statement(&original, place, Subject::Device)?;
+            document::statement(&original, location, Subject::Device)?;
         }
     }
     Ok(())
@@ -140,20 +140,20 @@ fn has_computed_type(statement: &Value) -> bool {
 pub(crate) fn without_ineffective_allows(text: &str) -> Option<String> {
     let mut document = Value::from(read(text).ok()?);
     let statements = document.get_mut("Statement")?;
-    let mut kept = Vec::new();
+    let mut retained_statements = Vec::new();
     for (index, mut statement) in entries(statements).into_iter().enumerate() {
         let location = PolicyLocation::Statement(index + 1);
         if restricts(&statement)
             || remove_ineffective(&mut statement, location, &mut Vec::new()).ok()?
         {
-            kept.push(statement);
+            retained_statements.push(statement);
         }
     }
 
-    let allows = kept.iter().any(is_allow);
-    *statements = kept.into();
+    let has_allow = retained_statements.iter().any(is_allow);
+    *statements = retained_statements.into();
     let document = document.to_string();
-    (allows && Policy::parse(&document).is_ok()).then_some(document)
+    (has_allow && Policy::parse(&document).is_ok()).then_some(document)
 }
 
 fn is_allow(statement: &Value) -> bool {
@@ -292,14 +292,15 @@ fn is_foreign(arn: &str, source: ArnScope<'_>) -> bool {
         return false;
     };
 
-    let differs = |pattern: &str, actual: &str| {
+    let is_mismatch = |pattern: &str, actual: &str| {
         !pattern.is_empty()
             && !pattern.contains(PLACEHOLDER)
             && !pattern.contains(['/', '$'])
             && !resource::matches(pattern, actual)
     };
     !region.contains(['/', '$'])
-        && (differs(region, source.region) || fields.len() > 5 && differs(account, own_account))
+        && (is_mismatch(region, source.region)
+            || fields.len() > 5 && is_mismatch(account, own_account))
 }
 
 /// Returns whether the statement can still match.

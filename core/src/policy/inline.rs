@@ -46,7 +46,7 @@ pub fn check_inline_policy(name: &Name, document: &str) -> Result<(), InlinePoli
 pub struct DownlinkPolicy {
     pub exact: String,
     /// Keeps only the first level and the device's level, for topics that differ for each device.
-    pub broad: String,
+    pub generalized: String,
 }
 
 impl DownlinkPolicy {
@@ -60,7 +60,7 @@ impl DownlinkPolicy {
             .filter(|topic| !DEVICE_ROOTS.iter().any(|root| topic.starts_with(root)))
             .map(|topic| Self {
                 exact: allow_receive(topic),
-                broad: allow_receive(&broaden(topic)),
+                generalized: allow_receive(&broaden(topic)),
             })
             .collect()
     }
@@ -93,7 +93,7 @@ mod tests {
         let policies = DownlinkPolicy::all_of(&allow_receive("doors/7/{device}"));
         let topics = |document: &str| Policy::parse(document).unwrap().downlink_topics();
         assert_eq!(topics(&policies[0].exact), ["doors/7/{device}"]);
-        assert_eq!(topics(&policies[0].broad), ["doors/*/{device}"]);
+        assert_eq!(topics(&policies[0].generalized), ["doors/*/{device}"]);
 
         for topic in ["doors/7", "$aws/things/{device}/*"] {
             assert!(DownlinkPolicy::all_of(&allow_receive(topic)).is_empty());

@@ -86,7 +86,7 @@ impl<'a> Variable<'a> {
     }
 
     fn certificate(name: &'a str) -> Option<Self> {
-        let (field, skip, take) = match name.rsplit_once('.') {
+        let (field, offset, limit) = match name.rsplit_once('.') {
             Some((field, "List")) => (field, 0, CERTIFICATE_VALUES_MAX),
             Some((field, index @ ("1" | "2" | "3" | "4" | "5"))) => {
                 (field, index.parse::<usize>().ok()? - 1, 1)
@@ -103,7 +103,11 @@ impl<'a> Variable<'a> {
             },
             Some(_) | None => field == "SerialNumber",
         };
-        is_known.then_some(Self::Certificate { field, skip, take })
+        is_known.then_some(Self::Certificate {
+            field,
+            skip: offset,
+            take: limit,
+        })
     }
 
     /// Parses a variable that can have a value for `subject`. The error lists those that can.

@@ -51,7 +51,7 @@ impl Profiles {
         self.iter().find(|profile| {
             let rule = profile.certificate.as_ref();
             rule.is_some_and(|rule| rule.shared_names.is_empty())
-                && profile.naming.is_canonical(device)
+                && profile.naming_rule.is_canonical(device)
         })
     }
 }
@@ -61,7 +61,7 @@ impl Profile {
     pub fn claimed_device(&self, client: &str) -> Result<DeviceId, String> {
         let captured = self.client_ids().find_map(|form| form.capture(client));
         let mismatch = || format!("the client ID must be like {}", self.forms("{device}"));
-        self.naming.device(captured.ok_or_else(mismatch)?)
+        self.naming_rule.device(captured.ok_or_else(mismatch)?)
     }
 
     /// Classifies a client that presents the certificate of `device`. `is_assigned` means that the
@@ -71,7 +71,7 @@ impl Profile {
             .client_ids()
             .filter_map(|form| form.capture(client.as_str()));
         if client.as_str() == device.as_str()
-            || captured.any(|name| self.naming.device(name).as_ref() == Ok(device))
+            || captured.any(|name| self.naming_rule.device(name).as_ref() == Ok(device))
         {
             return Role::Device;
         }
@@ -91,7 +91,7 @@ impl Profile {
             return Role::Device;
         }
 
-        Role::Refused(self.forms(self.naming.name(device)))
+        Role::Refused(self.forms(self.naming_rule.name(device)))
     }
 
     /// Whether its devices share a certificate.
@@ -134,7 +134,7 @@ impl Profile {
 
     /// Sets the policy variables for a device's name.
     pub fn bind_device_name(&self, context: &mut Context, device: &DeviceId) {
-        let spellings = self.naming.spellings(self.naming.name(device));
+        let spellings = self.naming_rule.spellings(self.naming_rule.name(device));
         let numbered = spellings.into_iter().enumerate();
         let variables = numbered.map(|(number, spelling)| (variable(number), spelling));
         context.variables.extend(variables);
@@ -148,12 +148,12 @@ fn variable(spelling: usize) -> String {
 /// Builds the policy that allows these topics. The certificate rule, not the policy, restricts
 /// client IDs.
 pub(crate) fn policy_of(
-    naming: &Naming,
+    naming_rule: &Naming,
     publish: &[TopicPattern],
     subscribe: &[TopicPattern],
 ) -> Policy {
     let mut grants = vec![(Action::Connect, "*".to_owned())];
-    for number in 0..naming.spellings("").len() {
+    for number in 0..naming_rule.spellings("").len() {
         for topic in publish
             .iter()
             .flat_map(|pattern| resources(&levels(pattern, number)))

@@ -192,7 +192,7 @@ impl Profile {
         request_id: &str,
         now: Timestamp,
     ) -> Result<Published, String> {
-        let name = self.naming.unescaped(device).ok_or_else(|| {
+        let name = self.naming_rule.unescaped(device).ok_or_else(|| {
             format!("no device name maps to the ID `{device}`: check its `:XX` escapes")
         })?;
 
@@ -210,7 +210,7 @@ impl Profile {
         };
 
         let mut topic_names = names.clone();
-        if !self.naming.escapes {
+        if !self.naming_rule.escapes {
             topic_names.insert("device", text(self.topic_name(device, attributes)));
         }
         let topic = rule.topic.topic(Scope {

@@ -28,7 +28,7 @@ pub struct Profile {
     pub relay: RelayOptions,
     /// The stream that counts the profile's messages and carries its metrics. It has no topics.
     pub stream: Stream,
-    pub(crate) naming: Naming,
+    pub(crate) naming_rule: Naming,
     pub(crate) certificate: Option<CertificateRule>,
     pub(crate) policy: Policy,
     /// The topics that devices may subscribe to.
@@ -55,7 +55,7 @@ impl Profile {
         device: &DeviceId,
         record: &DeviceRecord,
     ) -> Result<(), String> {
-        let name = self.naming.unescaped(device).unwrap_or_default();
+        let name = self.naming_rule.unescaped(device).unwrap_or_default();
 
         let spans_levels = |rule: &MessageRule| {
             rule.device.is_some() || rule.topics.iter().any(|topic| topic.multi_level.is_some())
@@ -72,7 +72,7 @@ impl Profile {
 
     /// Converts a name from a topic, payload or client ID to a device ID.
     pub fn device_id(&self, spelling: &str) -> Result<DeviceId, String> {
-        self.naming.device(spelling)
+        self.naming_rule.device(spelling)
     }
 
     pub fn command(&self, name: &str) -> Option<&CommandRule> {
@@ -95,7 +95,7 @@ impl Profile {
             .messages
             .iter()
             .filter_map(|rule| rule.presence.as_ref());
-        rules.any(|rule| !rule.online.is_empty() || rule.otherwise == Some(true))
+        rules.any(|rule| !rule.online.is_empty() || rule.fallback == Some(true))
     }
 
     /// Returns whether a device has another profile or type.

@@ -99,7 +99,7 @@ fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
         let commands = profile.commands.values().map(|command| {
             let pattern = command.topic.device_pattern();
             let levels = pattern.split('/').map(|level| match level {
-                "{device}" if profile.naming.escapes => MULTI_LEVEL_DEVICE,
+                "{device}" if profile.naming_rule.escapes => MULTI_LEVEL_DEVICE,
                 _ => level,
             });
             levels.collect::<Vec<_>>().join("/")

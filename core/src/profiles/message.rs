@@ -48,7 +48,7 @@ pub(crate) struct PresenceRule {
     pub(crate) online: Vec<String>,
     pub(crate) offline: Vec<String>,
     /// The presence if the value is in neither list.
-    pub(crate) otherwise: Option<bool>,
+    pub(crate) fallback: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -70,7 +70,7 @@ pub(crate) struct EventRule {
 pub(crate) struct MessageRule {
     pub(crate) topics: Vec<TopicPattern>,
     pub(crate) payload: PayloadKind,
-    pub(crate) when: Option<Condition>,
+    pub(crate) condition: Option<Condition>,
     /// Hides the message from later rules.
     pub(crate) is_ignored: bool,
     /// Identifies the device if the topic does not.
@@ -168,7 +168,7 @@ impl Profile {
             };
 
             if rule
-                .when
+                .condition
                 .as_ref()
                 .is_none_or(|condition| condition.holds(mapping.scope()))
             {
@@ -228,10 +228,9 @@ fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
     }
 }
 
-fn is_among(words: &[String], value: &str) -> bool {
-    words
-        .iter()
-        .any(|word| word.eq_ignore_ascii_case(value.trim()))
+fn is_among(list: &[String], value: &str) -> bool {
+    list.iter()
+        .any(|candidate| candidate.eq_ignore_ascii_case(value.trim()))
 }
 
 /// Many devices report success as an error of 0 or `false`.
@@ -254,7 +253,7 @@ impl PresenceRule {
         match self.value.as_ref().and_then(|value| value.text(scope)) {
             Some(text) if is_among(&self.online, &text) => Some(true),
             Some(text) if is_among(&self.offline, &text) => Some(false),
-            Some(_) | None => self.otherwise,
+            Some(_) | None => self.fallback,
         }
     }
 }
@@ -302,7 +301,11 @@ impl Mapping<'_> {
                 self.time()
             },
         };
-        let name = self.profile.naming.unescaped(&device).unwrap_or_default();
+        let name = self
+            .profile
+            .naming_rule
+            .unescaped(&device)
+            .unwrap_or_default();
         self.names.insert("device", text(&name));
         self.names.insert("time", text(&at.rfc3339()));
         self.names.insert("seconds", at.seconds().into());
@@ -338,7 +341,7 @@ impl Mapping<'_> {
     fn device(&self, author: Author<'_>) -> Result<DeviceId, String> {
         let publisher = self.message.publisher.as_ref();
         if let Some(spelling) = self.names.get("device").and_then(Json::as_str) {
-            let device = self.profile.naming.device(spelling)?;
+            let device = self.profile.naming_rule.device(spelling)?;
             streams::authorize_topic_device(&device, spelling, &self.message.topic, author)
                 .map_err(|error| error.to_string())?;
             return Ok(device);
@@ -349,7 +352,7 @@ impl Mapping<'_> {
             Some(template) => {
                 let spelling = template.text(self.scope());
                 let device = spelling
-                    .map(|name| self.profile.naming.device(&name))
+                    .map(|name| self.profile.naming_rule.device(&name))
                     .transpose()?;
                 streams::resolve_payload_device(
                     device.as_ref().map(DeviceId::as_str),

@@ -43,11 +43,14 @@ impl Parameter {
 
     fn read(&self, argument: &Json) -> Option<Json> {
         let text = scalar(argument);
-        let matches_text = |word: &str| {
+        let matches_text = |candidate: &str| {
             text.as_ref()
-                .is_some_and(|text| text.trim().eq_ignore_ascii_case(word))
+                .is_some_and(|text| text.trim().eq_ignore_ascii_case(candidate))
         };
-        let alias = self.aliases.iter().find(|(word, _)| matches_text(word));
+        let alias = self
+            .aliases
+            .iter()
+            .find(|(candidate, _)| matches_text(candidate));
         let value = self
             .value_type
             .read(alias.map_or(argument, |(_, value)| value))?;
@@ -63,9 +66,9 @@ impl Parameter {
         if self.values.is_empty() || self.values.contains(&value) {
             return Some(value);
         }
-        let mut words = self.values.iter();
-        words
-            .find(|allowed| scalar(allowed).is_some_and(|word| matches_text(&word)))
+        let mut allowed_values = self.values.iter();
+        allowed_values
+            .find(|allowed| scalar(allowed).is_some_and(|candidate| matches_text(&candidate)))
             .cloned()
     }
 

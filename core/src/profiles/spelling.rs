@@ -35,7 +35,7 @@ impl Profiles {
                     .filter_map(|filter| pattern.first_capture(filter.pattern()))
             });
             let spellings = parts.filter(|part| profile.is_spelling_of(part, device));
-            let canonical = profile.naming.name(device);
+            let canonical = profile.naming_rule.name(device);
             spellings
                 .map(|part| (part != canonical).then(|| part.to_owned()))
                 .min()
@@ -46,7 +46,7 @@ impl Profiles {
 
 impl Profile {
     fn is_spelling_of(&self, spelling: &str, device: &DeviceId) -> bool {
-        self.naming.device(spelling).as_ref() == Ok(device)
+        self.naming_rule.device(spelling).as_ref() == Ok(device)
     }
 
     /// Returns the device's name for command topics. Validates the attribute, because users can
@@ -58,6 +58,6 @@ impl Profile {
     ) -> &'a str {
         let stored = attributes.free.get(TOPIC_NAME).map(String::as_str);
         let stored = stored.filter(|spelling| self.is_spelling_of(spelling, device));
-        stored.unwrap_or_else(|| self.naming.name(device))
+        stored.unwrap_or_else(|| self.naming_rule.name(device))
     }
 }

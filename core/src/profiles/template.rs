@@ -89,12 +89,12 @@ impl TextTemplate {
 
     /// Returns the text with `{device}` for the device, and `?` for each other placeholder.
     pub(super) fn device_pattern(&self) -> String {
-        let pieces = self.0.iter().map(|piece| match piece {
+        let texts = self.0.iter().map(|segment| match segment {
             Piece::Literal(text) => text.as_str(),
             Piece::Placeholder(sources, _) if matches!(sources.first(), Some(Source::Name(name)) if name == "device") => "{device}",
             Piece::Placeholder(..) => "?",
         });
-        pieces.collect()
+        texts.collect()
     }
 
     /// Whether each placeholder takes its value from one of these fields.
@@ -103,8 +103,8 @@ impl TextTemplate {
         fields: &crate::streams::FixedFields,
         scope: Scope<'_>,
     ) -> bool {
-        self.0.iter().all(|piece| {
-            let Piece::Placeholder(sources, _) = piece else {
+        self.0.iter().all(|segment| {
+            let Piece::Placeholder(sources, _) = segment else {
                 return true;
             };
             let unfiltered = Self(vec![Piece::Placeholder(sources.clone(), Vec::new())]);
@@ -121,39 +121,39 @@ impl TextTemplate {
 
     /// `{{` and `}}` are literal braces.
     pub(crate) fn parse(text: &str, placeholders: &Placeholders) -> Result<Self, String> {
-        let mut pieces = Vec::new();
+        let mut segments = Vec::new();
         let mut rest = text;
         while let Some(offset) = rest.find(['{', '}']) {
             let (literal, braced) = rest.split_at(offset);
-            pieces.extend((offset > 0).then(|| Piece::Literal(literal.to_owned())));
+            segments.extend((offset > 0).then(|| Piece::Literal(literal.to_owned())));
             if braced.starts_with("{{") || braced.starts_with("}}") {
                 let (brace, after) = braced.split_at(1);
-                pieces.push(Piece::Literal(brace.to_owned()));
+                segments.push(Piece::Literal(brace.to_owned()));
                 rest = after.split_at(1).1;
                 continue;
             }
 
             let inner = braced
                 .strip_prefix('{')
-                .and_then(|open| open.split_once('}'));
-            let unpaired =
+                .and_then(|after_brace| after_brace.split_once('}'));
+            let unmatched_brace_error =
                 || "has an unmatched brace; write `{{` and `}}` for literal braces".to_owned();
-            let (inner, after) = inner.ok_or_else(unpaired)?;
-            pieces.push(placeholder(inner, placeholders)?);
+            let (inner, after) = inner.ok_or_else(unmatched_brace_error)?;
+            segments.push(placeholder(inner, placeholders)?);
             rest = after;
         }
 
-        pieces.extend((!rest.is_empty()).then(|| Piece::Literal(rest.to_owned())));
-        Ok(Self(pieces))
+        segments.extend((!rest.is_empty()).then(|| Piece::Literal(rest.to_owned())));
+        Ok(Self(segments))
     }
 
     /// Renders the template. A lone placeholder keeps its value's type. Returns `None` if any
     /// placeholder has no value.
     pub(super) fn value(&self, scope: Scope<'_>) -> Option<Json> {
-        if let [only] = self.0.as_slice() {
-            return only.value(scope);
+        if let [single_segment] = self.0.as_slice() {
+            return single_segment.value(scope);
         }
-        let texts = self.0.iter().map(|piece| scalar(&piece.value(scope)?));
+        let texts = self.0.iter().map(|segment| scalar(&segment.value(scope)?));
         Some(Json::Text(texts.collect::<Option<String>>()?.into()))
     }
 
@@ -164,13 +164,13 @@ impl TextTemplate {
 
     /// Renders a topic. Only the name of the device may span levels.
     pub(super) fn topic(&self, scope: Scope<'_>) -> Result<String, String> {
-        let texts = self.0.iter().map(|piece| {
-            let text = piece.value(scope).as_ref().and_then(scalar);
+        let texts = self.0.iter().map(|segment| {
+            let text = segment.value(scope).as_ref().and_then(scalar);
             let text = text.ok_or_else(|| "a parameter of the topic has no value".to_owned())?;
 
-            let is_device = matches!(piece, Piece::Placeholder(sources, _) if matches!(sources.as_slice(), [Source::Name(name)] if name == "device"));
+            let is_device = matches!(segment, Piece::Placeholder(sources, _) if matches!(sources.as_slice(), [Source::Name(name)] if name == "device"));
             let is_forbidden = |c: char| c.is_control() || matches!(c, '+' | '#' | '$') || c == '/' && !is_device;
-            if matches!(piece, Piece::Placeholder(..)) && (text.is_empty() || text.contains(is_forbidden))
+            if matches!(segment, Piece::Placeholder(..)) && (text.is_empty() || text.contains(is_forbidden))
             {
                 return Err(format!(
                     "`{}` cannot be used in a topic: it is empty, or contains one of / + # $",
@@ -188,13 +188,13 @@ fn placeholder(inner: &str, placeholders: &Placeholders) -> Result<Piece, String
     let sources = parts.next().unwrap_or_default().split(" or ");
     let sources = sources.map(|text| source(text.trim(), placeholders));
 
-    let filters = parts.map(|word| {
-        let entry = FILTERS.iter().find(|(name, _)| *name == word);
+    let filters = parts.map(|filter_name| {
+        let entry = FILTERS.iter().find(|(name, _)| *name == filter_name);
         entry.map(|(_, filter)| *filter).ok_or_else(|| {
             let names = FILTERS.map(|(name, _)| name).join(", ");
             format!(
                 "unknown filter `{}`; expected one of {names}",
-                truncate_for_display(word)
+                truncate_for_display(filter_name)
             )
         })
     });

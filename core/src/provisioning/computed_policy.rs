@@ -56,7 +56,7 @@ impl Placeholders {
         let mut rest = argument.get(0).unwrap_or(argument).as_str()?;
         let variables = argument
             .get(1)
-            .map(|own| self.insert(own))
+            .map(|definitions| self.insert(definitions))
             .unwrap_or_default();
 
         let mut text = String::new();
@@ -92,10 +92,10 @@ impl Placeholders {
     }
 
     fn expression(&self, text: &str) -> Option<Value> {
-        let mut pieces = text.split(PLACEHOLDER);
-        let mut parts = vec![Value::from(pieces.next()?)];
-        for piece in pieces {
-            let (number, rest) = piece.split_once('_')?;
+        let mut split_text = text.split(PLACEHOLDER);
+        let mut parts = vec![Value::from(split_text.next()?)];
+        for segment in split_text {
+            let (number, rest) = segment.split_once('_')?;
             parts.push(self.0.get(number.parse::<usize>().ok()?)?.clone());
             parts.push(rest.into());
         }
@@ -145,7 +145,7 @@ pub fn import_policy_document(
 pub(crate) fn check(
     kind: Kind,
     stored: Option<&Resource>,
-    wanted: &JsonObject,
+    new_spec: &JsonObject,
 ) -> Result<(), InvalidField> {
     let field = if kind == Kind::Template {
         "document"
@@ -154,10 +154,10 @@ pub(crate) fn check(
     } else {
         return Ok(());
     };
-    let read =
+    let read_template =
         |spec: &JsonObject| serde_json::from_str::<Value>(&document_text(spec.get(field)?)).ok();
-    let template = read(wanted);
-    if template == stored.and_then(|stored| read(&stored.fields())) {
+    let template = read_template(new_spec);
+    if template == stored.and_then(|stored| read_template(&stored.fields())) {
         return Ok(());
     }
 

@@ -98,14 +98,14 @@ pub fn authorize_enrollment(
         let Some(new) = new.filter(|new| current != Some(*new)) else {
             return Ok(());
         };
-        let replaces = match mode {
+        let should_replace = match mode {
             _ if current.is_none() && !exists => true,
             Override::Fill => current.is_none(),
             Override::Keep => false,
             Override::Replace | Override::Merge => true,
             Override::Fail => return Err(ProvisioningDeniedError::Different("type")),
         };
-        if replaces {
+        if should_replace {
             patch.insert(field.to_owned(), Value::from(new.as_str()));
         }
         Ok(())

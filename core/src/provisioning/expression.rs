@@ -209,16 +209,16 @@ impl Expression {
 
         let mut parts = Vec::new();
         let mut rest = cursor.text()?;
-        let plain = |text: &str| Self::Literal(Json::Text(Arc::from(text)));
+        let to_literal = |text: &str| Self::Literal(Json::Text(Arc::from(text)));
 
         while let Some((before, after)) = rest.split_once("${") {
-            parts.push(plain(before));
+            parts.push(to_literal(before));
             let Some((name, after)) = after.split_once('}') else {
                 return Err(cursor.error("`${` has no `}`"));
             };
             rest = after;
             if let Some(literal) = name.strip_prefix('!') {
-                parts.push(plain(&format!("${{{literal}}}")));
+                parts.push(to_literal(&format!("${{{literal}}}")));
                 continue;
             }
 
@@ -243,7 +243,7 @@ impl Expression {
             });
         }
 
-        parts.push(plain(rest));
+        parts.push(to_literal(rest));
         Ok(Self::Sub(parts))
     }
 

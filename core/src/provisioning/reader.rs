@@ -55,8 +55,8 @@ impl<'a> JsonCursor<'a> {
         &self,
     ) -> Result<impl Iterator<Item = (&'a str, Self)>, TemplateParseError> {
         let fields = self.object()?.iter();
-        let this = self.clone();
-        Ok(fields.map(move |(key, json)| (key.as_ref(), this.child(key, json))))
+        let parent = self.clone();
+        Ok(fields.map(move |(key, json)| (key.as_ref(), parent.child(key, json))))
     }
 
     pub(super) fn items(&self) -> Result<Vec<Self>, TemplateParseError> {

@@ -45,10 +45,10 @@ impl Type {
     }
 }
 
-pub(super) fn has_decimal_comma(word: &str) -> bool {
+pub(super) fn has_decimal_comma(text: &str) -> bool {
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let parts = word.trim_start_matches(['v', 'V', '-']).split_once(',');
-    parts.is_some_and(|(whole, fraction)| is_digits(whole) && is_digits(fraction))
+    let parts = text.trim_start_matches(['v', 'V', '-']).split_once(',');
+    parts.is_some_and(|(integer_part, fraction)| is_digits(integer_part) && is_digits(fraction))
 }
 
 pub(super) fn check_value(field: &Field, item: &str) -> Result<(), String> {
@@ -163,7 +163,7 @@ pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<
 /// Converts a date or a relative time to an instant. Returns `None` if the text needs no
 /// conversion.
 pub(super) fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Timestamp>, String> {
-    let invalid = || {
+    let invalid_time_error = || {
         format!(
             "`{}` is not a time: write `2027-01-31`, `2027-01-31T12:00Z`, `now-2h`, or milliseconds since 1970",
             truncate_for_display(text)
@@ -176,7 +176,7 @@ pub(super) fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Times
         let other_units = [1970.0..1e11, 1e15..4e15, 1e18..4e18];
         let is_other_unit = other_units.iter().any(|unit| unit.contains(&millis));
         return if is_other_unit {
-            Err(invalid())
+            Err(invalid_time_error())
         } else {
             Ok(None)
         };
@@ -186,19 +186,21 @@ pub(super) fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Times
         return if text == "*" {
             Ok(None)
         } else {
-            Timestamp::parse_lenient(text).map(Some).ok_or_else(invalid)
+            Timestamp::parse_lenient(text)
+                .map(Some)
+                .ok_or_else(invalid_time_error)
         };
     };
 
     let now = now.ok_or("a relative time works only in lists and counts: write a date")?;
-    let span = |span| parse_span(span).ok_or_else(invalid);
+    let span = |span| parse_span(span).ok_or_else(invalid_time_error);
     Ok(Some(match offset.split_at_checked(1) {
         None if offset.is_empty() => now,
-        Some(("+", ahead)) => now + span(ahead)?,
-        Some(("-", ago)) => {
-            let ago = u64::try_from(span(ago)?.as_millis()).unwrap_or(u64::MAX);
-            Timestamp::from_millis(now.millis().saturating_sub(ago))
+        Some(("+", future_offset)) => now + span(future_offset)?,
+        Some(("-", past_offset)) => {
+            let past_offset = u64::try_from(span(past_offset)?.as_millis()).unwrap_or(u64::MAX);
+            Timestamp::from_millis(now.millis().saturating_sub(past_offset))
         },
-        Some(_) | None => return Err(invalid()),
+        Some(_) | None => return Err(invalid_time_error()),
     }))
 }

@@ -68,32 +68,35 @@ impl QueryableDevice<'_> {
     fn any_field(&self, mut predicate: impl FnMut(Option<&str>) -> bool) -> bool {
         let attributes = &self.record.attributes;
         let id_and_state = [Some(self.id), Some(self.record.presence.as_str())];
-        let facts = [
+        let standard_fields = [
             &attributes.device_type,
             &attributes.site,
             &attributes.region,
         ];
-        let facts = facts.into_iter().map(|fact| fact.as_deref());
+        let standard_fields = standard_fields.into_iter().map(|field| field.as_deref());
         let groups = attributes.groups.iter().map(|group| Some(group.as_str()));
-        let custom = attributes.tags.values().chain(attributes.free.values());
-        let custom = custom.map(|value| Some(value.as_str()));
-        let built_in = id_and_state.into_iter().chain(facts).chain(groups);
-        built_in.chain(custom).any(&mut predicate) || attributes.any_fact("", predicate)
+        let custom_values = attributes.tags.values().chain(attributes.free.values());
+        let custom_values = custom_values.map(|value| Some(value.as_str()));
+        let built_in = id_and_state
+            .into_iter()
+            .chain(standard_fields)
+            .chain(groups);
+        built_in.chain(custom_values).any(&mut predicate) || attributes.any_fact("", predicate)
     }
 }
 
 impl Attributes {
     /// Returns the values of each [`Field::Fact`]. A location set by a user overrides the one that
     /// the device reports.
-    pub fn facts(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn derived_fields(&self) -> impl Iterator<Item = (&str, &str)> {
         // Self-registration stores the zone as a free attribute.
         let zone = self
             .location
             .zone
             .as_ref()
             .or_else(|| self.free.get("zone"));
-        let places = [("zone", zone), ("floor", self.location.floor.as_ref())];
-        let places = places.into_iter().filter_map(|(name, explicit)| {
+        let location_fields = [("zone", zone), ("floor", self.location.floor.as_ref())];
+        let location_fields = location_fields.into_iter().filter_map(|(name, explicit)| {
             Some((
                 name,
                 explicit
@@ -102,22 +105,22 @@ impl Attributes {
             ))
         });
 
-        let is_place =
+        let is_location_field =
             |name: &str| matches!(name.split('.').next(), Some("zone" | "floor" | "gps"));
-        let others = self
+        let other_fields = self
             .derived
             .fields
             .iter()
-            .filter(move |(name, _)| !is_place(name));
-        places.chain(
-            others.flat_map(|(name, values)| {
+            .filter(move |(name, _)| !is_location_field(name));
+        location_fields.chain(
+            other_fields.flat_map(|(name, values)| {
                 values.iter().map(|value| (name.as_str(), value.as_str()))
             }),
         )
     }
 
     fn any_fact(&self, fact_name: &str, mut predicate: impl FnMut(Option<&str>) -> bool) -> bool {
-        self.facts().any(|(name, value)| {
+        self.derived_fields().any(|(name, value)| {
             (fact_name.is_empty() || name == fact_name) && predicate(Some(value))
         })
     }

@@ -105,7 +105,7 @@ impl GroupExpander {
     fn value(&mut self, token: Token<'_>, groups: &[(Name, Query)]) -> String {
         let predicate = match token {
             Token::Phrase(text) => Predicate::Equals(Literal::new(text)),
-            Token::Word(text) | Token::Sign(text) => Predicate::from_word(text),
+            Token::Word(text) | Token::Sign(text) => Predicate::from_unquoted(text),
         };
 
         let matching = groups

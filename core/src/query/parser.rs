@@ -68,8 +68,8 @@ impl<'a> QueryParser<'a> {
         }
     }
 
-    fn eat_word(&mut self, word: &str) -> bool {
-        let is_match = self.peek() == Some(Token::Word(word));
+    fn eat_keyword(&mut self, keyword: &str) -> bool {
+        let is_match = self.peek() == Some(Token::Word(keyword));
         self.position += usize::from(is_match);
         is_match
     }
@@ -89,9 +89,10 @@ impl<'a> QueryParser<'a> {
         let mut and_operands = Vec::new();
         loop {
             and_operands.push(self.part(depth, outer_field)?);
-            if self.eat_word("OR") {
+            if self.eat_keyword("OR") {
                 or_operands.push(Node::all(std::mem::take(&mut and_operands)));
-            } else if !self.eat_word("AND") && matches!(self.peek(), None | Some(Token::Sign(")")))
+            } else if !self.eat_keyword("AND")
+                && matches!(self.peek(), None | Some(Token::Sign(")")))
             {
                 or_operands.push(Node::all(and_operands));
                 return Ok(Node::any(or_operands));
@@ -101,7 +102,7 @@ impl<'a> QueryParser<'a> {
 
     fn part(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
         let mut is_negated = false;
-        while self.eat_word("NOT") || self.eat_sign(&["-"]).is_some() {
+        while self.eat_keyword("NOT") || self.eat_sign(&["-"]).is_some() {
             is_negated = !is_negated;
         }
         let part = if self.eat_sign(&["("]).is_some() {
@@ -159,7 +160,7 @@ impl<'a> QueryParser<'a> {
         let predicate = match self.eat_sign(&["[", "{", "<=", ">=", "<", ">"]) {
             Some(sign @ ("[" | "{")) => self.rest_of_range(sign, &field)?,
             Some(sign) => {
-                let literal = Literal::bound(self.word()?, &field);
+                let literal = Literal::bound(self.expect_value()?, &field);
                 self.count_term()?;
                 match sign {
                     "<=" => Predicate::Within(Bound::Unbounded, Bound::Included(literal)),
@@ -183,11 +184,11 @@ impl<'a> QueryParser<'a> {
     /// or a string and select the wrong devices.
     fn check_versions(&self, field: &Field, start: usize) -> Result<(), QueryError> {
         for (column, token) in self.tokens.get(start..self.position).unwrap_or_default() {
-            let (Token::Word(word) | Token::Phrase(word)) = token else {
+            let (Token::Word(text) | Token::Phrase(text)) = token else {
                 continue;
             };
 
-            let dotted = word.replace(',', ".");
+            let dotted = text.replace(',', ".");
             let is_numeric = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'v' | 'V');
             if !dotted.contains('.') || !dotted.chars().all(is_numeric) {
                 continue;
@@ -200,12 +201,12 @@ impl<'a> QueryParser<'a> {
             } else {
                 continue;
             };
-            if !suggestion.eq_ignore_ascii_case(word) {
+            if !suggestion.eq_ignore_ascii_case(text) {
                 let suggestion = truncate_for_display(&suggestion);
-                let word = truncate_for_display(word);
+                let text = truncate_for_display(text);
                 return Err(QueryError {
                     column: *column,
-                    cause: format!("write `{suggestion}` in place of `{word}`"),
+                    cause: format!("write `{suggestion}` in place of `{text}`"),
                 });
             }
         }
@@ -218,7 +219,7 @@ impl<'a> QueryParser<'a> {
         let is_polygon = self.peek() == Some(Token::Word("polygon"));
         self.position += 2;
 
-        let predicate = match self.word()? {
+        let predicate = match self.expect_value()? {
             "*" => Ok(Predicate::Exists),
             text if is_circle => Geofence::circle(text).map(Predicate::Inside),
             text if is_polygon => text.parse().map(Predicate::InPolygon),
@@ -233,29 +234,29 @@ impl<'a> QueryParser<'a> {
 
     /// Rejects the operators of other query languages, which would silently match nothing.
     fn check_operator(&self, outer_field: Option<&Field>) -> Result<(), QueryError> {
-        let Some(Token::Word(word)) = self.peek() else {
+        let Some(Token::Word(text)) = self.peek() else {
             return Ok(());
         };
 
-        let left_side = word
+        let left_side = text
             .split_once('=')
             .map(|(name, _)| name.trim_end_matches('!'));
         let is_comparison =
             left_side.is_some_and(|name| name.is_empty() || Field::parse(name).is_ok());
-        let suggestion = match word.to_ascii_lowercase().as_str() {
+        let suggestion = match text.to_ascii_lowercase().as_str() {
             "and" | "&&" | "&" => "AND",
             "or" | "||" | "|" | "," => "OR",
             "not" | "!" => "NOT",
             _ if is_comparison && outer_field.is_none() => "field:value",
-            _ => word,
+            _ => text,
         };
-        if suggestion == word {
+        if suggestion == text {
             return Ok(());
         }
 
-        let word = truncate_for_display(word);
+        let text = truncate_for_display(text);
         Err(self.error(format!(
-            "write `{suggestion}` in place of `{word}`, or \"{word}\" in quotes to look for that text"
+            "write `{suggestion}` in place of `{text}`, or \"{text}\" in quotes to look for that text"
         )))
     }
 
@@ -263,11 +264,11 @@ impl<'a> QueryParser<'a> {
     fn check_state(&mut self, field: &Field, predicate: &Predicate) -> Result<(), QueryError> {
         let states = Presence::ALL.map(Presence::as_str);
         let (value, states) = match (field, predicate) {
-            (Field::State, Predicate::Equals(word)) => (word.text(), &states[..]),
+            (Field::State, Predicate::Equals(literal)) => (literal.text(), &states[..]),
             (
                 Field::Flapping | Field::Listed | Field::Connected | Field::Maintenance,
-                Predicate::Equals(word),
-            ) => (word.text(), &["true", "false"][..]),
+                Predicate::Equals(literal),
+            ) => (literal.text(), &["true", "false"][..]),
             _ => return Ok(()),
         };
         if states.contains(&value) {
@@ -276,7 +277,7 @@ impl<'a> QueryParser<'a> {
 
         self.position -= 1;
         let hint = match nearest(value, states.iter().copied()) {
-            Some(word) => format!("did you mean `{word}`?"),
+            Some(literal) => format!("did you mean `{literal}`?"),
             None => format!("expected one of {}", states.join(", ")),
         };
         Err(self.error(format!(
@@ -286,25 +287,29 @@ impl<'a> QueryParser<'a> {
     }
 
     /// `1 TO 5]`, after its first bracket. `*` leaves an end open.
-    fn rest_of_range(&mut self, opening: &str, field: &Field) -> Result<Predicate, QueryError> {
-        let from = self.word()?;
-        if !self.eat_word("TO") {
+    fn rest_of_range(
+        &mut self,
+        opening_bracket: &str,
+        field: &Field,
+    ) -> Result<Predicate, QueryError> {
+        let from = self.expect_value()?;
+        if !self.eat_keyword("TO") {
             return Err(self.error("a range must be like [1 TO 5]"));
         }
-        let to = self.word()?;
-        let Some(closing) = self.eat_sign(&["]", "}"]) else {
+        let to = self.expect_value()?;
+        let Some(closing_bracket) = self.eat_sign(&["]", "}"]) else {
             return Err(self.error("a range must end with ] or }"));
         };
         self.count_term()?;
 
-        let bound = |text: &str, is_included| match text {
+        let to_bound = |text: &str, is_included| match text {
             "*" => Bound::Unbounded,
             _ if is_included => Bound::Included(Literal::bound(text, field)),
             _ => Bound::Excluded(Literal::bound(text, field)),
         };
         Ok(Predicate::Within(
-            bound(from, opening == "["),
-            bound(to, closing == "]"),
+            to_bound(from, opening_bracket == "["),
+            to_bound(to, closing_bracket == "]"),
         ))
     }
 
@@ -330,16 +335,16 @@ impl<'a> QueryParser<'a> {
 
     fn value(&mut self) -> Result<Predicate, QueryError> {
         let is_phrase = matches!(self.peek(), Some(Token::Phrase(_)));
-        let text = self.word()?;
+        let text = self.expect_value()?;
         self.count_term()?;
         Ok(if is_phrase {
             Predicate::Equals(Literal::new(text))
         } else {
-            Predicate::from_word(text)
+            Predicate::from_unquoted(text)
         })
     }
 
-    fn word(&mut self) -> Result<&'a str, QueryError> {
+    fn expect_value(&mut self) -> Result<&'a str, QueryError> {
         let is_keyword = |word: &str| ["AND", "OR", "NOT", "TO"].contains(&word);
         match self.peek() {
             Some(Token::Phrase(text)) => {

@@ -119,17 +119,17 @@ impl<'a> Writer<'a> {
     /// Rejects `site IN (hq, plant)` and `site NOT LIKE hq`.
     fn check_foreign_operator(&self) -> Result<(), QueryError> {
         let offset = 1 + usize::from(self.token(1) == Some(Token::Word("NOT")));
-        if let (Some(Token::Word(name)), Some(Token::Word(word))) =
+        if let (Some(Token::Word(name)), Some(Token::Word(keyword))) =
             (self.token(0), self.token(offset))
             && FOREIGN_OPERATORS
                 .iter()
-                .any(|operator| word.eq_ignore_ascii_case(operator))
+                .any(|operator| keyword.eq_ignore_ascii_case(operator))
             && Field::parse(name).is_ok()
         {
             return Err(QueryError {
                 column: self.span(self.position + offset).0,
                 cause: format!(
-                    "`{word}` is not an operator: write `field:value`, `field:(a OR b)` or `field>5`"
+                    "`{keyword}` is not an operator: write `field:value`, `field:(a OR b)` or `field>5`"
                 ),
             });
         }
@@ -239,7 +239,7 @@ impl<'a> Writer<'a> {
     fn values(&mut self, field: &Field) -> Result<(), QueryError> {
         let first = self.position;
         let (column, _) = self.span(self.position);
-        let invalid = |cause| QueryError { column, cause };
+        let to_error = |cause| QueryError { column, cause };
         let bare_word = match self.token(0) {
             // The parser reports a missing value, and the operators of other languages.
             None | Some(Token::Word("AND" | "OR" | "NOT" | "TO")) => return Ok(()),
@@ -258,7 +258,7 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         if is_decimal && Type::of_field(field) == Type::Number {
-            return Err(invalid(
+            return Err(to_error(
                 "write a decimal number with a point, or a list with `OR`".to_owned(),
             ));
         }
@@ -268,18 +268,18 @@ impl<'a> Writer<'a> {
         items
             .iter()
             .try_for_each(|item| check_value(field, item))
-            .map_err(invalid)?;
+            .map_err(to_error)?;
         if items.len() == 1 && !is_negative {
             return Ok(());
         }
 
         // Text can contain the separator itself.
-        let unsplit =
+        let unsplit_text =
             bare_word.filter(|_| self.position == first + 1 && Type::of_field(field) == Type::Text);
-        items.extend(unsplit.map(escape_separators));
+        items.extend(unsplit_text.map(escape_separators));
         self.out.added_terms += items.len() - 1;
         if self.out.added_terms > LISTED_MAX {
-            return Err(invalid(format!(
+            return Err(to_error(format!(
                 "the lists of a query have at most {LISTED_MAX} values: use a group"
             )));
         }
@@ -343,9 +343,9 @@ impl<'a> Writer<'a> {
 
         let column = self.span(self.position).0;
         self.position += 1;
-        let invalid = |cause| QueryError { column, cause };
+        let to_error = |cause| QueryError { column, cause };
         if Type::of_field(field) != Type::Time {
-            check_bound(field, &text, is_quoted).map_err(invalid)?;
+            check_bound(field, &text, is_quoted).map_err(to_error)?;
             return Ok(text.parse().ok());
         }
 
@@ -356,12 +356,12 @@ impl<'a> Writer<'a> {
             self.position += 2;
         }
         if text == "now" && self.is_offset_next() {
-            return Err(invalid(
+            return Err(to_error(
                 "write a relative time without spaces, like `now-2h`".to_owned(),
             ));
         }
 
-        let Some(timestamp) = instant(&text, self.now).map_err(invalid)? else {
+        let Some(timestamp) = instant(&text, self.now).map_err(to_error)? else {
             return Ok(text.parse().ok());
         };
         self.replace(
@@ -385,10 +385,10 @@ impl<'a> Writer<'a> {
 }
 
 /// Splits a word at the separators that are not escaped.
-fn split(word: &str) -> Vec<String> {
+fn split(text: &str) -> Vec<String> {
     let mut parts = Vec::new();
     let mut part = String::new();
-    for (c, is_escaped) in characters(word) {
+    for (c, is_escaped) in characters(text) {
         if !is_escaped && SEPARATORS.contains(&c) {
             parts.push(std::mem::take(&mut part));
         } else {
@@ -399,8 +399,8 @@ fn split(word: &str) -> Vec<String> {
     parts
 }
 
-fn escape_separators(word: &str) -> String {
-    let escaped = characters(word).flat_map(|(c, is_escaped)| {
+fn escape_separators(text: &str) -> String {
+    let escaped = characters(text).flat_map(|(c, is_escaped)| {
         [
             (is_escaped || SEPARATORS.contains(&c)).then_some('\\'),
             Some(c),

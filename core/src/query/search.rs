@@ -29,8 +29,8 @@ impl Query {
     }
 }
 
-fn containing(word: &str) -> String {
-    let escaped: String = word.chars().flat_map(|c| ['\\', c]).collect();
+fn containing(text: &str) -> String {
+    let escaped: String = text.chars().flat_map(|c| ['\\', c]).collect();
     let terms = SEARCHED_FIELDS.map(|field| format!("{field}:*{escaped}*"));
     format!("({})", terms.join(" OR "))
 }

@@ -36,17 +36,19 @@ impl Query {
         let sites = sites();
         let mut texts = Vec::new();
         let mut rest = tokens.as_slice();
-        while let Some((first, others)) = rest.split_first() {
+        while let Some((first, tail)) = rest.split_first() {
             let Some((corners, polygon)) = polygon(rest) else {
                 texts.push(token_text(*first));
-                rest = others;
+                rest = tail;
                 continue;
             };
 
-            let inside = sites
+            let sites_in_polygon = sites
                 .iter()
                 .filter(|(_, position)| polygon.contains(*position));
-            let names: Vec<_> = inside.map(|(name, _)| format!("\"{name}\"")).collect();
+            let names: Vec<_> = sites_in_polygon
+                .map(|(name, _)| format!("\"{name}\""))
+                .collect();
             let term = format!("polygon:\"{corners}\"");
             texts.push(if names.is_empty() {
                 term

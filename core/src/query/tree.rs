@@ -101,9 +101,9 @@ fn join_flat(
     join: fn(Arc<[Node]>) -> Node,
 ) -> Node {
     if parts.len() == 1
-        && let Some(only) = parts.pop()
+        && let Some(single_node) = parts.pop()
     {
-        return only;
+        return single_node;
     }
 
     let mut flat = Vec::new();

@@ -57,7 +57,7 @@ pub(crate) enum Piece {
 
 impl Predicate {
     /// Parses a word. Unescaped `*` and `?` are wildcards.
-    pub(super) fn from_word(text: &str) -> Self {
+    pub(super) fn from_unquoted(text: &str) -> Self {
         if text.bytes().all(|byte| byte == b'*') {
             return Self::Exists;
         }
@@ -65,15 +65,15 @@ impl Predicate {
             return Self::Equals(Literal::new(text));
         }
 
-        let mut pieces = Vec::new();
+        let mut pattern = Vec::new();
         for (c, is_escaped) in characters(text) {
             match c {
-                '*' if !is_escaped => pieces.push(Piece::Many),
-                '?' if !is_escaped => pieces.push(Piece::One),
-                _ => pieces.extend(c.to_lowercase().map(Piece::Char)),
+                '*' if !is_escaped => pattern.push(Piece::Many),
+                '?' if !is_escaped => pattern.push(Piece::One),
+                _ => pattern.extend(c.to_lowercase().map(Piece::Char)),
             }
         }
-        Self::Like(pieces.into())
+        Self::Like(pattern.into())
     }
 
     /// Returns a lowercase prefix of every matching string.
@@ -81,12 +81,12 @@ impl Predicate {
         match self {
             Self::Exists | Self::Within(..) | Self::Inside(_) | Self::InPolygon(_) => String::new(),
             Self::Equals(literal) => literal.text.as_ref().to_owned(),
-            Self::Like(pieces) => {
-                let plain = pieces.iter().map_while(|piece| match piece {
+            Self::Like(pattern) => {
+                let literal_chars = pattern.iter().map_while(|token| match token {
                     Piece::Char(c) => Some(*c),
                     Piece::Many | Piece::One => None,
                 });
-                plain.collect()
+                literal_chars.collect()
             },
         }
     }
@@ -101,10 +101,10 @@ impl Predicate {
             (Self::Equals(literal), Value::Number(_)) => {
                 literal.compare(value) == Some(Ordering::Equal)
             },
-            (Self::Like(pieces), Value::Text(text)) => is_like(pieces, text),
-            (Self::Like(pieces), Value::Number(number)) => is_like(pieces, &number.to_string()),
+            (Self::Like(pattern), Value::Text(text)) => is_like(pattern, text),
+            (Self::Like(pattern), Value::Number(number)) => is_like(pattern, &number.to_string()),
             (Self::Within(from, to), _) => {
-                let fits = |bound: &Bound<Literal>, expected: Ordering| match bound {
+                let satisfies_bound = |bound: &Bound<Literal>, expected: Ordering| match bound {
                     Bound::Unbounded => true,
                     Bound::Excluded(literal) => literal.compare(value) == Some(expected),
                     Bound::Included(literal) => {
@@ -112,7 +112,7 @@ impl Predicate {
                         order.is_some_and(|order| order == expected || order == Ordering::Equal)
                     },
                 };
-                fits(from, Ordering::Greater) && fits(to, Ordering::Less)
+                satisfies_bound(from, Ordering::Greater) && satisfies_bound(to, Ordering::Less)
             },
         }
     }
@@ -185,24 +185,24 @@ pub(crate) fn lower(text: &str) -> impl Iterator<Item = char> + Clone {
     text.chars().flat_map(char::to_lowercase)
 }
 
-fn is_like(pieces: &[Piece], text: &str) -> bool {
+fn is_like(pattern: &[Piece], text: &str) -> bool {
     // A search tests every device ID. IDs are ASCII, and need no Unicode case mapping.
     if text.is_ascii() {
         let bytes = text.bytes().map(|byte| byte.to_ascii_lowercase());
-        return matches_pattern(pieces, bytes.map(char::from));
+        return matches_pattern(pattern, bytes.map(char::from));
     }
-    matches_pattern(pieces, lower(text))
+    matches_pattern(pattern, lower(text))
 }
 
 /// Matches lower-case characters. Backtracks only to the last `*`.
-fn matches_pattern(pieces: &[Piece], mut rest: impl Iterator<Item = char> + Clone) -> bool {
+fn matches_pattern(pattern: &[Piece], mut rest: impl Iterator<Item = char> + Clone) -> bool {
     let mut index = 0;
     let mut last_star = None;
 
     loop {
         let checkpoint = rest.clone();
-        match (pieces.get(index), rest.next()) {
-            (Some(Piece::Many), _) if index + 1 == pieces.len() => return true,
+        match (pattern.get(index), rest.next()) {
+            (Some(Piece::Many), _) if index + 1 == pattern.len() => return true,
             (Some(Piece::Many), _) => {
                 index += 1;
                 rest = checkpoint;

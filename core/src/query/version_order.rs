@@ -46,7 +46,12 @@ pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
 pub(crate) fn is_ordered(version: &str) -> bool {
     trim(version)
         .split(['.', '-', '_', ' ', '+'])
-        .any(|word| word.trim_start_matches(['v', 'V']).parse::<u64>().is_ok())
+        .any(|segment| {
+            segment
+                .trim_start_matches(['v', 'V'])
+                .parse::<u64>()
+                .is_ok()
+        })
 }
 
 fn is_patch_suffix(part: &[u8]) -> bool {
@@ -55,7 +60,7 @@ fn is_patch_suffix(part: &[u8]) -> bool {
             "alpha", "beta", "rc", "pre", "preview", "dev", "snapshot", "nightly", "test",
         ]
         .iter()
-        .any(|word| part.eq_ignore_ascii_case(word.as_bytes()))
+        .any(|label| part.eq_ignore_ascii_case(label.as_bytes()))
 }
 
 /// Returns the build metadata. Default: `0`.
@@ -78,11 +83,12 @@ fn trim(version: &str) -> &str {
 /// Runs of digits and of letters, without a leading `v` and without what semantic versioning calls build metadata.
 fn parts(version: &str) -> impl Iterator<Item = &[u8]> {
     let version = trim(version).split('+').next().unwrap_or_default();
-    let words = version
+    let segments = version
         .trim_start_matches(['v', 'V'])
         .split(['.', '-', '_', ' ']);
-    words.flat_map(|word| {
-        word.as_bytes()
+    segments.flat_map(|segment| {
+        segment
+            .as_bytes()
             .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
     })
 }

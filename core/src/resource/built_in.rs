@@ -39,10 +39,12 @@ pub(crate) fn merge_by_name<'a, T>(
     let mut stored = stored.peekable();
     let mut built_in = built_in.peekable();
     std::iter::from_fn(move || {
-        let next = stored.peek().map(|(name, _)| *name);
-        built_in.next_if(|(name, _)| Some(*name) == next);
-        let earlier = built_in.next_if(|(name, _)| next.is_none_or(|next| *name < next));
-        earlier.or_else(|| stored.next())
+        let next_stored_name = stored.peek().map(|(name, _)| *name);
+        built_in.next_if(|(name, _)| Some(*name) == next_stored_name);
+        let next_built_in = built_in.next_if(|(name, _)| {
+            next_stored_name.is_none_or(|next_stored_name| *name < next_stored_name)
+        });
+        next_built_in.or_else(|| stored.next())
     })
 }
 

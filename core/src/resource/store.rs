@@ -99,8 +99,8 @@ impl Catalog {
     }
 
     /// The names of the resources of a kind that were created, changed or deleted since an earlier clone of the catalog.
-    pub fn changed_since(&self, earlier: &Self, kind: Kind) -> BTreeSet<Name> {
-        self.snapshot(kind).changed_since(&earlier.snapshot(kind))
+    pub fn changed_since(&self, previous: &Self, kind: Kind) -> BTreeSet<Name> {
+        self.snapshot(kind).changed_since(&previous.snapshot(kind))
     }
 
     pub fn len(&self) -> usize {

@@ -149,8 +149,8 @@ impl<'a> Batch<'a> {
 
     /// Returns an execution, including this batch's changes.
     pub(super) fn get(&self, key: &Key) -> ReadResult<Option<Execution>> {
-        if let Some(open) = self.tracker.open.get(key) {
-            return Ok(Some(open.clone()));
+        if let Some(execution) = self.tracker.open_executions.get(key) {
+            return Ok(Some(execution.clone()));
         }
         match self.changes.executions.get(key) {
             Some(changed) => Ok(changed.clone()),
@@ -309,7 +309,7 @@ impl<'a> Batch<'a> {
         let last_queued_at = self
             .tracker
             .open_of(&execution.key.device)
-            .map(|open| open.queued_at)
+            .map(|open_execution| open_execution.queued_at)
             .max();
 
         execution.end_forwarding();

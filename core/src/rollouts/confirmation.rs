@@ -156,7 +156,7 @@ impl Batch<'_> {
         } else if execution.job_wait() == Some(JobWait::Registry) {
             if self
                 .tracker
-                .applying
+                .effects_in_flight
                 .insert(key.clone(), Status::InProgress)
                 .is_none()
             {

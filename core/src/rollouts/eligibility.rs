@@ -8,7 +8,7 @@ use super::{
     Rollout,
     batch::{Batch, ReadResult},
     definition::Firmware,
-    execution_record::{Execution, JobWait, Key, absence},
+    execution_record::{Execution, JobWait, Key, offline_reason},
     execution_status::Status,
 };
 use crate::{cluster::Release, device::DeviceRecord, query::version_order};
@@ -221,7 +221,7 @@ impl<'a> Batch<'a> {
         record: &DeviceRecord,
     ) -> ReadResult {
         let is_deferred = execution.job_wait().is_some();
-        let was_absent = absence(record).is_some() && record.since <= execution.queued_at;
+        let was_absent = offline_reason(record).is_some() && record.since <= execution.queued_at;
 
         match self.find_skip(execution, record)? {
             // Some agents install without `IN_PROGRESS`, and report the version before the result.
@@ -283,14 +283,19 @@ impl<'a> Batch<'a> {
 
     /// Whether `other` is the user's later decision. Mirrors arrive in any order, so only the cloud compares them.
     pub(super) fn is_newer(&self, other: Option<&Rollout>, key: &Key) -> bool {
-        other.zip(self.rollout(key)).is_some_and(|(other, own)| {
-            match (other.status.is_mirror, own.status.is_mirror) {
-                (true, true) => false,
-                (false, false) => other.id() > own.id(),
-                // The ID of a mirror only shows when it arrived.
-                _ => (other.status.created_at, other.id()) > (own.status.created_at, own.id()),
-            }
-        })
+        other
+            .zip(self.rollout(key))
+            .is_some_and(|(other, current)| {
+                match (other.status.is_mirror, current.status.is_mirror) {
+                    (true, true) => false,
+                    (false, false) => other.id() > current.id(),
+                    // The ID of a mirror only shows when it arrived.
+                    _ => {
+                        (other.status.created_at, other.id())
+                            > (current.status.created_at, current.id())
+                    },
+                }
+            })
     }
 
     fn find_skip(&self, execution: &Execution, record: &DeviceRecord) -> ReadResult<Option<Skip>> {

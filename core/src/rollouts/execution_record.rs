@@ -16,7 +16,7 @@ use crate::{
 pub const ABSENT: &str = "DEVICE_ABSENT";
 
 /// Returns why a device cannot run an action now. A stale device is expected back within seconds.
-pub(super) const fn absence(record: &DeviceRecord) -> Option<&'static str> {
+pub(super) const fn offline_reason(record: &DeviceRecord) -> Option<&'static str> {
     match record.presence {
         Presence::Never => Some("the device has never connected"),
         Presence::Offline => Some("the device is offline"),
@@ -242,7 +242,7 @@ impl Execution {
             return;
         }
 
-        if let Some(reason) = absence(record) {
+        if let Some(reason) = offline_reason(record) {
             self.code = Some(ABSENT.to_owned());
             self.reason = Some(reason.to_owned());
         } else if let Some(site) = self.site().filter(|_| self.awaits_site()) {

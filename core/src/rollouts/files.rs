@@ -141,7 +141,7 @@ impl JobFiles {
 
     /// Returns a query for the devices that the job suits, unless it suits all.
     pub fn type_query(&self) -> Option<Query> {
-        let term = |name: &String| {
+        let build_term = |name: &String| {
             let escaped = name.replace('\\', "\\\\").replace('"', "\\\"");
             Query::parse(&format!("type:\"{escaped}\"")).ok()
         };
@@ -151,10 +151,10 @@ impl JobFiles {
             .filter_map(|types| {
                 types
                     .iter()
-                    .filter_map(term)
-                    .reduce(|any, next| any.or(&next))
+                    .filter_map(build_term)
+                    .reduce(|or_query, next| or_query.or(&next))
             })
-            .reduce(|all, next| all.and(&next))
+            .reduce(|and_query, next| and_query.and(&next))
     }
 }
 

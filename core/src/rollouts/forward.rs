@@ -87,7 +87,7 @@ impl Batch<'_> {
         let site = record.and_then(DeviceRecord::remote_site);
         let is_due = execution.is_command()
             && execution.status == Status::Queued
-            && !self.tracker.applying.contains_key(&execution.key);
+            && !self.tracker.effects_in_flight.contains_key(&execution.key);
         if !is_due || site == execution.site() {
             return Ok(execution.site().is_some());
         }
@@ -107,8 +107,8 @@ impl Batch<'_> {
 
     /// Returns the open commands of a device that a site has to send, oldest first, each as a command to this device alone.
     pub(super) fn fetch_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
-        let open = self.tracker.open_of(device);
-        let mut open: Vec<_> = open
+        let executions = self.tracker.open_of(device);
+        let mut executions: Vec<_> = executions
             .filter(|execution| {
                 execution.is_command()
                     && execution.site() == Some(site)
@@ -116,9 +116,9 @@ impl Batch<'_> {
             })
             .cloned()
             .collect();
-        open.sort_by_key(|execution| execution.queued_at);
+        executions.sort_by_key(|execution| execution.queued_at);
 
-        for execution in &mut open {
+        for execution in &mut executions {
             let timeout = self.timeout(execution);
             let extension = timeout.unwrap_or_default() + REPORT_GRACE;
             self.mark_fetched(execution);
@@ -146,7 +146,7 @@ impl Batch<'_> {
             }
         }
 
-        open
+        executions
     }
 
     /// Records that the site may have the execution, and allows time for its report.
@@ -163,12 +163,16 @@ impl Batch<'_> {
 
     /// Adopts the status that a site reports. Ignores a report about another attempt or another site's command.
     pub(super) fn adopt_report(&mut self, site: &str, report: SiteReport) {
-        let open = self.tracker.open.get(&report.key).filter(|execution| {
-            execution.site() == Some(site)
-                && execution.is_fetched()
-                && execution.queued_at == report.queued_at
-        });
-        let Some(mut execution) = open.filter(|_| report.is_valid()).cloned() else {
+        let open_execution = self
+            .tracker
+            .open_executions
+            .get(&report.key)
+            .filter(|execution| {
+                execution.site() == Some(site)
+                    && execution.is_fetched()
+                    && execution.queued_at == report.queued_at
+            });
+        let Some(mut execution) = open_execution.filter(|_| report.is_valid()).cloned() else {
             return;
         };
 

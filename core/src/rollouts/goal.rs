@@ -210,7 +210,7 @@ impl Batch<'_> {
         };
         let action = &rollout.definition.action;
         Ok(undo(action, execution).is_some()
-            && (self.tracker.applying.contains_key(key)
+            && (self.tracker.effects_in_flight.contains_key(key)
                 || self.is_in_effect(action, &key.device, &record)?))
     }
 
@@ -279,7 +279,7 @@ impl Batch<'_> {
         let key = execution.key.clone();
         let rollout = self
             .rollout(&key)
-            .filter(|_| !self.tracker.applying.contains_key(&key));
+            .filter(|_| !self.tracker.effects_in_flight.contains_key(&key));
         let Some(forward_action) = rollout.map(|rollout| &rollout.definition.action) else {
             return Ok(());
         };
@@ -304,7 +304,9 @@ impl Batch<'_> {
 
         match (progress.pending_write, progress.confirmed) {
             (Some(effect), _) if is_unwritten => {
-                self.tracker.applying.insert(key.clone(), execution.status);
+                self.tracker
+                    .effects_in_flight
+                    .insert(key.clone(), execution.status);
                 self.changes.effects.push((key, effect));
             },
             _ if execution.withdrawal().is_some() => {
@@ -341,10 +343,10 @@ impl Batch<'_> {
         key: &Key,
         outcome: EffectOutcome,
     ) -> Result<(), RowReadError> {
-        let status_at_request = self.tracker.applying.remove(key);
-        let open = self.tracker.open.get(key);
+        let status_at_request = self.tracker.effects_in_flight.remove(key);
+        let open_execution = self.tracker.open_executions.get(key);
         // Ignore the result of a forward change once the rollback has started.
-        let Some(mut execution) = open
+        let Some(mut execution) = open_execution
             .filter(|execution| Some(execution.status) == status_at_request)
             .cloned()
         else {

@@ -133,7 +133,7 @@ pub struct Rollouts {
     source: Catalog,
     by_id: SharedMap<u64, Arc<Rollout>>,
     ids: SharedMap<Name, u64>,
-    hold: Option<Hold>,
+    hold_setting: Option<Hold>,
     publishes_jobs: bool,
     publishes_executions: bool,
 }
@@ -146,7 +146,7 @@ impl Rollouts {
         let mut next = Self {
             revision: revision.max(self.revision),
             source: catalog.clone(),
-            hold: Hold::of(catalog),
+            hold_setting: Hold::of(catalog),
             publishes_jobs: catalog.publishes(EventType::Job),
             publishes_executions: catalog.publishes(EventType::JobExecution),
             ..self.clone()
@@ -166,7 +166,7 @@ impl Rollouts {
             let affected = self.iter().filter(|rollout| rollout.files.uses(&artifact));
             changed.extend(affected.map(|rollout| rollout.name.clone()));
         }
-        if next.hold != self.hold {
+        if next.hold_setting != self.hold_setting {
             changed.extend(self.iter().map(|rollout| rollout.name.clone()));
         }
 
@@ -211,8 +211,8 @@ impl Rollouts {
         {
             execution.code = Some("FILE_UNAVAILABLE".to_owned());
             execution.reason = Some(format!("waiting for {blocker}"));
-        } else if let Some(hold) = self.hold {
-            hold.explain_wait(execution);
+        } else if let Some(hold_setting) = self.hold_setting {
+            hold_setting.explain_wait(execution);
         }
     }
 
@@ -222,7 +222,7 @@ impl Rollouts {
     }
 
     pub const fn hold(&self) -> Option<Hold> {
-        self.hold
+        self.hold_setting
     }
 
     /// Whether AWS's events of jobs are published.
@@ -236,8 +236,8 @@ impl Rollouts {
     }
 
     /// The IDs of the rollouts that were added, changed or removed since `earlier`.
-    pub fn changed_since(&self, earlier: &Self) -> BTreeSet<u64> {
-        self.by_id.changed_since(&earlier.by_id)
+    pub fn changed_since(&self, previous: &Self) -> BTreeSet<u64> {
+        self.by_id.changed_since(&previous.by_id)
     }
 
     pub fn get(&self, id: u64) -> Option<&Arc<Rollout>> {

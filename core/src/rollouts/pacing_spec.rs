@@ -37,7 +37,7 @@ pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, InvalidField> {
             let detail = "the last stage, and only the last stage, must have the size `100%`";
             return Err(stage.error("size", detail));
         }
-        if stages.iter().any(|earlier| covers(earlier.size, size)) {
+        if stages.iter().any(|previous| covers(previous.size, size)) {
             let detail = "must be larger, because it includes the devices of earlier stages";
             return Err(stage.error("size", detail));
         }
@@ -53,10 +53,10 @@ pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, InvalidField> {
     Ok(stages)
 }
 
-fn covers(earlier: Size, size: Size) -> bool {
-    match (earlier, size) {
-        (Size::Devices(earlier), Size::Devices(size)) => earlier >= size,
-        (Size::Percent(earlier), Size::Percent(size)) => earlier >= size,
+fn covers(previous_size: Size, size: Size) -> bool {
+    match (previous_size, size) {
+        (Size::Devices(previous_size), Size::Devices(size)) => previous_size >= size,
+        (Size::Percent(previous_size), Size::Percent(size)) => previous_size >= size,
         _ => false,
     }
 }
@@ -125,7 +125,7 @@ pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, InvalidField> {
         Ok(Growth {
             start: growth.required("start", count)?,
             factor,
-            every: growth.required("every", count)?.into(),
+            devices_per_step: growth.required("every", count)?.into(),
             by_success: by_success.unwrap_or(true),
         })
     });

@@ -71,7 +71,7 @@ pub(super) fn partial_undo(
 ) -> JsonObject {
     let mut undo = JsonObject::default();
     for (name, value) in patch.iter() {
-        let Some(earlier) = full_undo.map_or(Some(&Json::Null), |full_undo| full_undo.get(name))
+        let Some(old_value) = full_undo.map_or(Some(&Json::Null), |full_undo| full_undo.get(name))
         else {
             continue;
         };
@@ -79,11 +79,11 @@ pub(super) fn partial_undo(
         let mut field = JsonObject::default();
         field.insert(name, value.clone());
         if is_patch_applied(current, &field) {
-            undo.insert(name, earlier.clone());
+            undo.insert(name, old_value.clone());
         } else if let (Some(Json::Object(current)), Json::Object(value)) =
             (current.get(name), value)
         {
-            let inner = partial_undo(current, value, earlier.as_object());
+            let inner = partial_undo(current, value, old_value.as_object());
             if !inner.is_empty() {
                 undo.insert(name, Json::Object(inner));
             }

@@ -31,7 +31,7 @@ pub enum Step {
     /// Change the rollout's status.
     Control(RolloutControl),
     /// The counts and the time satisfy the next gate. Run its external checks, then call
-    /// [`Gate::conclude`].
+    /// [`Gate::pause_or_advance`].
     CheckGate,
 }
 
@@ -76,8 +76,8 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
         return Step::Control(RolloutOperation::Abort(Cancel::Queued).with_reason(reason));
     }
 
-    let waiting = counts.get(Status::Waiting);
-    if waiting + counts.open() == 0 && !rollout.is_continuous() {
+    let waiting_count = counts.get(Status::Waiting);
+    if waiting_count + counts.open() == 0 && !rollout.is_continuous() {
         return Step::Control(outcome::finish(counts));
     }
 
@@ -90,17 +90,17 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     if let Some(blocker) = &rollout.blocker {
         return Step::Wait(blocker.clone());
     }
-    if waiting == 0 {
+    if waiting_count == 0 {
         return Step::Wait(match counts.open() {
             0 => "more devices to match the targets".to_owned(),
-            open => format!("{} to finish", format_devices(open)),
+            open_count => format!("{} to finish", format_devices(open_count)),
         });
     }
 
-    let targets = waiting + counts.released();
+    let target_count = waiting_count + counts.released();
     let started_stages = definition.stages.iter().take(rollout.status.stage);
     let release_limit = started_stages
-        .map(|stage| stage.size.device_count(targets))
+        .map(|stage| stage.size.device_count(target_count))
         .max()
         .unwrap_or(0);
     match rollout
@@ -159,7 +159,7 @@ impl Gate {
     }
 
     /// Completes [`Step::CheckGate`]. `failure` is the failure of an external check, if any.
-    pub fn conclude(&self, rollout: &Rollout, failure: Option<&str>) -> RolloutControl {
+    pub fn pause_or_advance(&self, rollout: &Rollout, failure: Option<&str>) -> RolloutControl {
         match failure {
             Some(reason) => pause_at_gate(rollout, reason),
             None if self.approval => pause_at_gate(rollout, "waiting for manual approval"),

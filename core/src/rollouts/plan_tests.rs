@@ -92,7 +92,10 @@ impl CatalogFixture {
             let rollout = self.rollout();
             let control = match next_step(&rollout, &observed, self.now) {
                 Step::Control(control) => control,
-                Step::CheckGate => rollout.next_gate().unwrap().conclude(&rollout, None),
+                Step::CheckGate => rollout
+                    .next_gate()
+                    .unwrap()
+                    .pause_or_advance(&rollout, None),
                 Step::Release(count) => return format!("release {count}"),
                 Step::Wait(condition) => return format!("wait for {condition}"),
                 Step::Idle => {

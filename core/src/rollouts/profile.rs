@@ -160,8 +160,8 @@ impl Batch<'_> {
     ) -> ReadResult {
         let is_online = is_online(record);
         let key = execution.key.clone();
-        let is_due =
-            execution.status == Status::Queued && !self.tracker.applying.contains_key(&key);
+        let is_due = execution.status == Status::Queued
+            && !self.tracker.effects_in_flight.contains_key(&key);
         let Some(command) = self.command(execution).filter(|_| is_due) else {
             return Ok(());
         };
@@ -174,7 +174,9 @@ impl Batch<'_> {
             Ok(RenderedCommand {
                 patch: Some(patch), ..
             }) if !execution.is_restored => {
-                self.tracker.applying.insert(key.clone(), Status::Queued);
+                self.tracker
+                    .effects_in_flight
+                    .insert(key.clone(), Status::Queued);
                 let effect = desired_update(&ShadowKind::Classic, &patch);
                 self.changes.effects.push((key, effect));
             },

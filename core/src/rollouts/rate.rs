@@ -22,7 +22,7 @@ pub struct Growth {
     /// The multiplier per step.
     pub factor: f64,
     /// The number of devices per step.
-    pub every: u64,
+    pub devices_per_step: u64,
     /// Count succeeded devices instead of released ones.
     pub by_success: bool,
 }
@@ -49,7 +49,7 @@ impl Rate {
         } else {
             counts.released()
         };
-        let steps = i32::try_from(devices / growth.every.max(1)).unwrap_or(i32::MAX);
+        let steps = i32::try_from(devices / growth.devices_per_step.max(1)).unwrap_or(i32::MAX);
         max.min(f64::from(growth.start) * growth.factor.powi(steps))
     }
 }

@@ -6,7 +6,7 @@ use super::{
     Rollout,
     batch::{Batch, ReadResult, RowReadError},
     commands::{self, NO_RESPONSE},
-    execution_record::{Execution, Key, Task, absence},
+    execution_record::{Execution, Key, Task, offline_reason},
     execution_status::Status,
     profile::AWAITS,
     status::{Cancel, State},
@@ -74,8 +74,8 @@ impl Batch<'_> {
 
         for device in self.tracker.unfinished(id) {
             let key = Key::for_rollout(id, device);
-            if let Some(open) = self.tracker.open.get(&key).cloned() {
-                self.remove(&open);
+            if let Some(execution) = self.tracker.open_executions.get(&key).cloned() {
+                self.remove(&execution);
                 // The purge deletes all rows with one write.
                 self.changes.executions.remove(&key);
             }
@@ -145,7 +145,7 @@ impl Batch<'_> {
             if self.is_full() {
                 break;
             }
-            if let Some((device, activity)) = self.tracker.due.pop_first() {
+            if let Some((device, activity)) = self.tracker.due_devices.pop_first() {
                 self.reconcile_device(&device, activity)?;
             }
             self.work_on_backlog()?;
@@ -188,7 +188,7 @@ impl Batch<'_> {
             }
 
             let record = self.context.store.record(&device)?;
-            if record.is_none_or(|record| absence(&record).is_none()) {
+            if record.is_none_or(|record| offline_reason(&record).is_none()) {
                 return Ok(Some(device));
             }
             waiting.insert((true, hash, device));
@@ -242,9 +242,9 @@ impl Batch<'_> {
     }
 
     pub(super) fn reconcile_device(&mut self, device: &ClientId, activity: Activity) -> ReadResult {
-        let mut open: Vec<_> = self.tracker.open_of(device).collect();
-        open.sort_by_key(|entry| entry.queued_at);
-        let mut keys: Vec<_> = open.iter().map(|entry| entry.key.clone()).collect();
+        let mut executions: Vec<_> = self.tracker.open_of(device).collect();
+        executions.sort_by_key(|entry| entry.queued_at);
+        let mut keys: Vec<_> = executions.iter().map(|entry| entry.key.clone()).collect();
 
         if activity >= Activity::Record {
             let continuous = self

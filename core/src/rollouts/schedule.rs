@@ -42,11 +42,11 @@ pub struct Window {
 impl Schedule {
     /// Whether the maintenance windows allow releasing devices at `now`.
     pub fn is_open(&self, now: Timestamp) -> bool {
-        let local = self.zone.local(now).seconds() + EPOCH_AFTER_MONDAY;
+        let local_secs = self.zone.local(now).seconds() + EPOCH_AFTER_MONDAY;
         let is_open = |window: &Window| {
             window.days.iter().any(|day| {
-                let opens = day * DAY + window.start.as_secs();
-                (local + WEEK - opens) % WEEK < window.duration.as_secs()
+                let start_secs = day * DAY + window.start.as_secs();
+                (local_secs + WEEK - start_secs) % WEEK < window.duration.as_secs()
             })
         };
         self.windows.is_empty() || self.windows.iter().any(is_open)

@@ -324,7 +324,7 @@ impl Batch<'_> {
         if self
             .tracker
             .open_of(device)
-            .filter(|one| one.is_command())
+            .filter(|open_execution| open_execution.is_command())
             .count()
             >= COMMANDS_MAX
         {

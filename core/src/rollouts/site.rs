@@ -92,7 +92,7 @@ impl SiteCommand {
     }
 
     /// The request that cancels a site's execution if the cloud ordered it, but does not list it as `open`.
-    pub fn cancel_unlisted(local: &Execution, open: &BTreeSet<Key>) -> Option<Request> {
+    pub fn cancel_unlisted(local: &Execution, open_keys: &BTreeSet<Key>) -> Option<Request> {
         // A user of the site may also choose an ID with the prefix, so the time at its end is checked too.
         let parts = local
             .name
@@ -101,7 +101,7 @@ impl SiteCommand {
             .rsplit_once('-')?;
         let has_time = parts.1.len() == TIME_DIGITS && u64::from_str_radix(parts.1, 16).is_ok();
 
-        (has_time && !open.contains(&local.key)).then(|| Request::Cancel {
+        (has_time && !open_keys.contains(&local.key)).then(|| Request::Cancel {
             source: local.key.source.clone(),
             force: true,
             expected_version: Some(local.version),

@@ -273,8 +273,8 @@ impl Batch<'_> {
         device: &ClientId,
         site: &str,
     ) -> ReadResult<Vec<Execution>> {
-        let open = self.tracker.open_of(device);
-        let mut jobs: Vec<_> = open
+        let executions = self.tracker.open_of(device);
+        let mut jobs: Vec<_> = executions
             .filter(|job| !job.is_command() && job.site() == Some(site))
             .cloned()
             .collect();
@@ -307,8 +307,8 @@ impl Batch<'_> {
         if !job.may_start() {
             return Ok(None);
         }
-        if let Some(earlier) = stored {
-            self.remove(&earlier);
+        if let Some(previous_attempt) = stored {
+            self.remove(&previous_attempt);
         }
 
         let mut local = Execution::for_rollout(mirror, device, self.context.now);

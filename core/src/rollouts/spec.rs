@@ -57,7 +57,8 @@ impl Catalog {
             name: name.clone(),
             revision: resource.revision,
             selector: definition.targets.selector(self),
-            is_held: Hold::of(self).is_some_and(|hold| hold.covers_rollout(status.id)),
+            is_held: Hold::of(self)
+                .is_some_and(|hold_setting| hold_setting.covers_rollout(status.id)),
             blocker: files.blocker(&Availability::default()),
             files,
             definition,

@@ -56,7 +56,7 @@ pub enum Activity {
 #[derive(Debug, Default)]
 pub struct Tracker {
     pub(super) progress: BTreeMap<u64, Progress>,
-    pub(super) open: BTreeMap<Key, Execution>,
+    pub(super) open_executions: BTreeMap<Key, Execution>,
     /// The waiting devices of each rollout, in release order.
     pub(super) waiting: BTreeMap<u64, BTreeSet<Rank>>,
     /// Each active rollout, as of when its backlog was built.
@@ -70,17 +70,17 @@ pub struct Tracker {
     /// Devices to reconcile because their rollout changed.
     pub(super) backlog: BTreeMap<u64, Vec<ClientId>>,
     /// Devices to reconcile because of their own activity.
-    pub(super) due: BTreeMap<ClientId, Activity>,
+    pub(super) due_devices: BTreeMap<ClientId, Activity>,
     pub(super) timers: BTreeSet<(Timestamp, Key)>,
     /// The time at which to notify the device of an execution.
     pub(super) reminders: BTreeMap<Key, Timestamp>,
     /// An upper bound of `reminders`.
     last_reminder: Timestamp,
     /// Executions with an effect in flight, and the status that requested it.
-    pub(super) applying: BTreeMap<Key, Status>,
+    pub(super) effects_in_flight: BTreeMap<Key, Status>,
     /// The total size of the open direct commands.
     pub(super) command_bytes: usize,
-    hold: Option<Hold>,
+    hold_setting: Option<Hold>,
     /// The rollouts that have a [`Rollout::blocker`], and whether it also hides their started jobs.
     blocked: BTreeMap<u64, bool>,
 }
@@ -108,13 +108,14 @@ impl Tracker {
     }
 
     /// Adopts the current hold, and notifies the devices whose executions it no longer covers.
-    pub(super) fn set_hold(&mut self, hold: Option<Hold>, now: Timestamp) {
-        let ended = std::mem::replace(&mut self.hold, hold).filter(|ended| Some(*ended) != hold);
-        let Some(ended) = ended else { return };
+    pub(super) fn set_hold(&mut self, hold_setting: Option<Hold>, now: Timestamp) {
+        let ended_hold = std::mem::replace(&mut self.hold_setting, hold_setting)
+            .filter(|ended_hold| Some(*ended_hold) != hold_setting);
+        let Some(ended_hold) = ended_hold else { return };
         let released = self
-            .open
+            .open_executions
             .values()
-            .filter(|execution| ended.covers(execution));
+            .filter(|execution| ended_hold.covers(execution));
         for key in released
             .map(|execution| execution.key.clone())
             .collect::<Vec<_>>()
@@ -147,7 +148,7 @@ impl Tracker {
         }
 
         let is_toggled = |key: &Key| key.rollout().is_some_and(|id| toggled.contains(&id));
-        let affected = self.open.keys().filter(|key| is_toggled(key));
+        let affected = self.open_executions.keys().filter(|key| is_toggled(key));
         let jobs = affected
             .flat_map(|key| self.open_of(&key.device))
             .filter(|job| {
@@ -167,7 +168,8 @@ impl Tracker {
 
     /// Whether the execution is hidden from its device.
     pub(super) fn is_held(&self, execution: &Execution) -> bool {
-        self.hold.is_some_and(|hold| hold.covers(execution))
+        self.hold_setting
+            .is_some_and(|hold_setting| hold_setting.covers(execution))
             || self.is_blocked(execution)
             || execution.job_wait().is_some()
             || execution.is_recalled()
@@ -181,12 +183,12 @@ impl Tracker {
 
     /// The executions that are released and not finished.
     pub fn open(&self) -> impl Iterator<Item = &Execution> {
-        self.open.values()
+        self.open_executions.values()
     }
 
     /// Returns whether the tracker needs to be notified of device activity.
     pub fn is_watching(&self) -> bool {
-        !self.open.is_empty() || self.has_continuous()
+        !self.open_executions.is_empty() || self.has_continuous()
     }
 
     fn has_continuous(&self) -> bool {
@@ -253,7 +255,7 @@ impl Tracker {
 
     /// Returns the time until the next work is due, or `None` if nothing is scheduled.
     pub fn idle_for(&self, now: Timestamp) -> Option<Duration> {
-        if self.due.is_empty() && self.backlog.is_empty() {
+        if self.due_devices.is_empty() && self.backlog.is_empty() {
             self.timers.first().map(|(due_at, _)| due_at.since(now))
         } else {
             Some(Duration::ZERO)
@@ -261,7 +263,7 @@ impl Tracker {
     }
 
     pub(super) fn mark_due(&mut self, device: &ClientId, activity: Activity) {
-        let due = self.due.entry(device.clone()).or_insert(activity);
+        let due = self.due_devices.entry(device.clone()).or_insert(activity);
         *due = activity.max(*due);
     }
 
@@ -273,7 +275,9 @@ impl Tracker {
 
     pub(super) fn open_of(&self, device: &ClientId) -> impl Iterator<Item = &Execution> + use<'_> {
         let device = device.clone();
-        let executions = self.open.range(Key::for_rollout(0, device.clone())..);
+        let executions = self
+            .open_executions
+            .range(Key::for_rollout(0, device.clone())..);
         let executions = executions.map(|(_, execution)| execution);
         executions.take_while(move |execution| execution.key.device == device)
     }
@@ -289,14 +293,14 @@ impl Tracker {
 
     /// The devices whose execution of a rollout has not finished.
     pub(super) fn unfinished(&self, rollout: u64) -> Vec<ClientId> {
-        let waiting = self.waiting.get(&rollout).into_iter().flatten();
-        let open = self
-            .open
+        let waiting_devices = self.waiting.get(&rollout).into_iter().flatten();
+        let open_keys = self
+            .open_executions
             .keys()
             .filter(|key| key.rollout() == Some(rollout));
-        let waiting = waiting.map(|(.., device)| device);
-        waiting
-            .chain(open.map(|key| &key.device))
+        let waiting_devices = waiting_devices.map(|(.., device)| device);
+        waiting_devices
+            .chain(open_keys.map(|key| &key.device))
             .cloned()
             .collect()
     }
@@ -311,7 +315,7 @@ impl Tracker {
             self.timers
                 .extend(execution.deadline.map(|deadline| (deadline, key.clone())));
             self.command_bytes += command_bytes(execution);
-            self.open.insert(key.clone(), execution.clone());
+            self.open_executions.insert(key.clone(), execution.clone());
         }
     }
 
@@ -325,7 +329,7 @@ impl Tracker {
         }
 
         self.reminders.remove(key);
-        if let Some(execution) = self.open.remove(key) {
+        if let Some(execution) = self.open_executions.remove(key) {
             self.command_bytes -= command_bytes(&execution);
             if let Some(deadline) = execution.deadline {
                 self.timers.remove(&(deadline, execution.key));

@@ -70,9 +70,9 @@ impl Batch<'_> {
     }
 
     /// Whether `later` belongs to a newer rollout with a lower version.
-    fn is_rollback_of(&self, later: &Key, earlier: &Key) -> bool {
-        let images = self.firmware(later).zip(self.firmware(earlier));
-        self.is_newer(self.rollout(later), earlier)
+    fn is_rollback_of(&self, newer_key: &Key, older_key: &Key) -> bool {
+        let images = self.firmware(newer_key).zip(self.firmware(older_key));
+        self.is_newer(self.rollout(newer_key), older_key)
             && images.is_some_and(|(new, old)| new.is_below(old.version.as_deref()))
     }
 
@@ -80,9 +80,9 @@ impl Batch<'_> {
     pub(super) fn prevent_repeats(&mut self, key: &Key) -> ReadResult {
         let rollouts = self.context.rollouts;
         for other in rollouts.iter().filter(|other| other.is_continuous()) {
-            let earlier = Key::for_rollout(other.id(), key.device.clone());
-            if self.is_rollback_of(key, &earlier)
-                && let Some(mut update) = self.get(&earlier)?
+            let older_key = Key::for_rollout(other.id(), key.device.clone());
+            if self.is_rollback_of(key, &older_key)
+                && let Some(mut update) = self.get(&older_key)?
                 && matches!(update.status, Status::InProgress | Status::Succeeded)
             {
                 update.before = None;
@@ -106,8 +106,8 @@ impl Batch<'_> {
         }
 
         for other in self.context.rollouts.iter() {
-            let later = Key::for_rollout(other.id(), key.device.clone());
-            if self.is_rollback_of(&later, key) && self.get(&later)?.is_some() {
+            let newer_key = Key::for_rollout(other.id(), key.device.clone());
+            if self.is_rollback_of(&newer_key, key) && self.get(&newer_key)?.is_some() {
                 return Ok(());
             }
         }

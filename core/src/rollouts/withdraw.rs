@@ -51,7 +51,7 @@ impl Execution {
 impl Tracker {
     /// Whether the outstanding effect of an execution restores an earlier value.
     pub fn is_restoring(&self, key: &Key) -> bool {
-        self.applying.get(key) == Some(&Status::Reverting)
+        self.effects_in_flight.get(key) == Some(&Status::Reverting)
     }
 }
 
@@ -171,7 +171,7 @@ impl Batch<'_> {
     pub(super) fn skip_deleted(&mut self, execution: &mut Execution) -> ReadResult {
         let key = execution.key.clone();
         if execution.task == Task::Change {
-            if self.tracker.applying.contains_key(&key) {
+            if self.tracker.effects_in_flight.contains_key(&key) {
                 return Ok(());
             }
             if let Some(effect) = self.undo_in_shadow(execution)? {
@@ -184,7 +184,9 @@ impl Batch<'_> {
                     self.set_status(execution, Status::Reverting);
                 }
 
-                self.tracker.applying.insert(key.clone(), Status::Reverting);
+                self.tracker
+                    .effects_in_flight
+                    .insert(key.clone(), Status::Reverting);
                 self.changes.effects.push((key, effect));
                 return Ok(());
             }

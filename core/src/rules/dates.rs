@@ -157,14 +157,15 @@ pub(super) fn parse(mut text: &str, pattern: &str) -> Option<i64> {
 }
 
 fn field_length(text: &str, letter: char, count: usize) -> Option<usize> {
-    let run = |accepts: fn(char) -> bool| text.find(|c| !accepts(c)).unwrap_or(text.len());
+    let measure_prefix =
+        |predicate: fn(char) -> bool| text.find(|c| !predicate(c)).unwrap_or(text.len());
     let length = match (letter, count) {
         (_, 0) => text.starts_with(letter).then_some(letter.len_utf8())?,
-        ('M', 3..) | ('E' | 'a', _) => run(|c| c.is_ascii_alphabetic()),
+        ('M', 3..) | ('E' | 'a', _) => measure_prefix(|c| c.is_ascii_alphabetic()),
         ('V' | 'z' | 'Z' | 'X' | 'x', _) => {
-            run(|c| c.is_ascii_alphanumeric() || "+-:/_".contains(c))
+            measure_prefix(|c| c.is_ascii_alphanumeric() || "+-:/_".contains(c))
         },
-        (_, 1) => run(|c| c.is_ascii_digit()),
+        (_, 1) => measure_prefix(|c| c.is_ascii_digit()),
         _ => count,
     };
     Some(length)

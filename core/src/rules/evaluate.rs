@@ -42,7 +42,7 @@ pub struct Input<'a> {
     pub(super) environment: &'a dyn Environment,
     /// The value of `traceid()`, which all rules of a message share.
     pub trace_id: OnceCell<u128>,
-    pub(super) wanted: WantedFields,
+    pub(super) wanted_fields: WantedFields,
     payload: OnceCell<Value<'a>>,
     pub(super) budget: Budget<'a>,
     pub(super) taint: Taint,
@@ -58,7 +58,7 @@ impl<'a> Input<'a> {
             message,
             environment,
             trace_id: OnceCell::new(),
-            wanted: WantedFields::ALL,
+            wanted_fields: WantedFields::ALL,
             payload: OnceCell::new(),
             budget: Budget::new(environment, usize::MAX),
             taint: Taint::default(),
@@ -235,7 +235,8 @@ impl<'a> Input<'a> {
         row.or_else(|| self.payload.get()).or_else(|| {
             let payload = &self.message.payload;
             self.budget.charge(PARSE_COST_PER_BYTE * payload.len())?;
-            let parse = || Value::parse(payload, self.wanted).unwrap_or(Value::Bytes(payload));
+            let parse =
+                || Value::parse(payload, self.wanted_fields).unwrap_or(Value::Bytes(payload));
             Some(self.payload.get_or_init(parse))
         })
     }
@@ -284,8 +285,8 @@ impl<'a> Input<'a> {
                     .collect(),
             )),
             Expression::Chain(first, rest) => self.chain(first, rest, row)?,
-            Expression::Case(subject, branches, otherwise) => {
-                self.case(subject, branches, otherwise, row)?
+            Expression::Case(subject, branches, else_branch) => {
+                self.case(subject, branches, else_branch, row)?
             },
             Expression::Call(function, arguments, regex) => {
                 self.budget.charge(CALL_COST)?;
@@ -338,21 +339,23 @@ impl<'a> Input<'a> {
         &self,
         subject: &'a Expression,
         branches: &'a [(Expression, Expression)],
-        otherwise: &'a Expression,
+        else_branch: &'a Expression,
         row: Row<'_, 'a>,
     ) -> Option<Value<'a>> {
         // The author fixed the branches, so the choice among them does not taint the result.
-        let untainted = |expression| self.taint.isolate(|| self.evaluate(expression, row)).0;
-        let subject = untainted(subject)?;
+        let evaluate_untainted =
+            |expression| self.taint.isolate(|| self.evaluate(expression, row)).0;
+        let subject = evaluate_untainted(subject)?;
 
-        let matches = |value| {
-            untainted(value).and_then(|value| value.equals(&subject, &self.budget, 0)) == Some(true)
+        let matches_subject = |value| {
+            evaluate_untainted(value).and_then(|value| value.equals(&subject, &self.budget, 0))
+                == Some(true)
         };
         self.evaluate(
             branches
                 .iter()
-                .find(|(value, _)| matches(value))
-                .map_or(otherwise, |(_, result)| result),
+                .find(|(value, _)| matches_subject(value))
+                .map_or(else_branch, |(_, result)| result),
             row,
         )
     }
@@ -424,10 +427,10 @@ pub(super) fn apply<'a>(
 
     Some(match operator {
         Operator::And | Operator::Or => {
-            let decisive = matches!(operator, Operator::Or);
+            let short_circuit_value = matches!(operator, Operator::Or);
             let operands = [left, right].map(|operand| operand?.to_bool());
-            Value::Bool(if operands.contains(&Some(decisive)) {
-                decisive
+            Value::Bool(if operands.contains(&Some(short_circuit_value)) {
+                short_circuit_value
             } else {
                 operands[0].and(operands[1])?
             })
@@ -438,13 +441,15 @@ pub(super) fn apply<'a>(
             let mut items = right?.items()?.iter();
             Value::Bool(items.any(|item| item.equals(left, budget, 0) != Some(false)) == expected)
         },
-        Operator::Order(accepts) => Value::Bool(accepts(number(left)?.compare(&number(right)?)?)),
+        Operator::Order(accepts_ordering) => {
+            Value::Bool(accepts_ordering(number(left)?.compare(&number(right)?)?))
+        },
         Operator::Arithmetic(Arithmetic::Add)
             if matches!((left?, right?), (Value::Text(_), _) | (_, Value::Text(_))) =>
         {
-            let added = right?.to_text(budget)?;
-            budget.allocate(added.len())?;
-            Value::Text(left?.to_text(budget)? + added)
+            let suffix = right?.to_text(budget)?;
+            budget.allocate(suffix.len())?;
+            Value::Text(left?.to_text(budget)? + suffix)
         },
         Operator::Arithmetic(operation) => {
             Value::Number(number(left)?.calculate(operation, &number(right)?)?)

@@ -240,8 +240,10 @@ impl<'a> Call<'_, 'a> {
         Some(self.integer(index)?.max(0).try_into().unwrap_or(usize::MAX))
     }
 
-    fn round(&self, places: i64, mode: RoundingMode) -> Option<Value<'a>> {
-        self.number(0)?.round(places, mode).map(Value::Number)
+    fn round(&self, decimal_places: i64, mode: RoundingMode) -> Option<Value<'a>> {
+        self.number(0)?
+            .round(decimal_places, mode)
+            .map(Value::Number)
     }
 
     const fn budget(&self) -> &Budget<'a> {

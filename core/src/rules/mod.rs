@@ -222,8 +222,8 @@ impl Input<'_> {
     /// Parses the payload faster, but is then valid only for these rules and their `actions`.
     #[must_use]
     pub fn only_for<'r>(mut self, rules: impl Iterator<Item = &'r Rule>) -> Self {
-        self.wanted = rules.fold(WantedFields::NONE, |wanted, rule| {
-            wanted | rule.wanted_fields
+        self.wanted_fields = rules.fold(WantedFields::NONE, |fields, rule| {
+            fields | rule.wanted_fields
         });
         self
     }

@@ -96,7 +96,9 @@ impl Number<'_> {
             return &self.0;
         }
         match self.0.split_once('.') {
-            Some((whole, fraction)) if fraction.bytes().all(|digit| digit == b'0') => whole,
+            Some((integer_part, fraction)) if fraction.bytes().all(|digit| digit == b'0') => {
+                integer_part
+            },
             Some(_) | None => &self.0,
         }
     }
@@ -131,10 +133,10 @@ impl Number<'_> {
         })
     }
 
-    pub(super) fn round(&self, places: i64, mode: RoundingMode) -> Option<Self> {
+    pub(super) fn round(&self, decimal_places: i64, mode: RoundingMode) -> Option<Self> {
         Some(Self::new(
-            &self.exact()?.with_scale_round(places, mode),
-            places == 0,
+            &self.exact()?.with_scale_round(decimal_places, mode),
+            decimal_places == 0,
         ))
     }
 
@@ -157,35 +159,35 @@ impl Number<'_> {
         };
 
         let mut digits = 0_i64;
-        let mut places = 0;
+        let mut scale = 0;
         for (index, byte) in unsigned.iter().enumerate() {
             match byte {
                 b'0'..=b'9' if index < 18 => digits = digits * 10 + i64::from(byte - b'0'),
-                b'.' => places = unsigned.len() - index - 1,
+                b'.' => scale = unsigned.len() - index - 1,
                 _ => return None,
             }
         }
-        Some((sign * digits, places))
+        Some((sign * digits, scale))
     }
 
     /// Returns the digits of two short numbers, scaled to the same number of places.
     fn aligned(&self, other: &Self) -> Option<(i64, i64, usize)> {
         let left = self.scaled()?;
         let right = other.scaled()?;
-        let places = left.1.max(right.1);
-        let align = |(digits, own_places): (i64, usize)| {
-            (own_places..places).try_fold(digits, |n, _| n.checked_mul(10))
+        let scale = left.1.max(right.1);
+        let align = |(digits, operand_scale): (i64, usize)| {
+            (operand_scale..scale).try_fold(digits, |n, _| n.checked_mul(10))
         };
-        Some((align(left)?, align(right)?, places))
+        Some((align(left)?, align(right)?, scale))
     }
 
     /// Avoids big integers, which cost as much as the rest of a typical rule. `None` if it needs them.
     fn calculate_short(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
-        let (digits, places) = match operation {
+        let (digits, scale) = match operation {
             Arithmetic::Add | Arithmetic::Subtract => {
-                let (left, right, places) = self.aligned(other)?;
+                let (left, right, scale) = self.aligned(other)?;
                 let sign = if operation == Arithmetic::Add { 1 } else { -1 };
-                (left.checked_add(right.checked_mul(sign)?)?, places)
+                (left.checked_add(right.checked_mul(sign)?)?, scale)
             },
             Arithmetic::Multiply => {
                 let left = self.scaled()?;
@@ -198,18 +200,22 @@ impl Number<'_> {
         let mut buffer = itoa::Buffer::new();
         let mut text = String::with_capacity(24);
         let unsigned = buffer.format(digits.unsigned_abs());
-        let (whole, fraction) = unsigned.split_at(unsigned.len().saturating_sub(places));
+        let (integer_part, fraction) = unsigned.split_at(unsigned.len().saturating_sub(scale));
 
         if digits < 0 {
             text.push('-');
         }
-        text.push_str(if whole.is_empty() { "0" } else { whole });
-        if places > 0 {
+        text.push_str(if integer_part.is_empty() {
+            "0"
+        } else {
+            integer_part
+        });
+        if scale > 0 {
             text.push('.');
-            let shortest = text.len() + 1;
-            text.extend(std::iter::repeat_n('0', places - fraction.len()));
+            let min_len = text.len() + 1;
+            text.extend(std::iter::repeat_n('0', scale - fraction.len()));
             text.push_str(fraction);
-            text.truncate(text.trim_end_matches('0').len().max(shortest));
+            text.truncate(text.trim_end_matches('0').len().max(min_len));
         }
         Some(Self(text.into()))
     }
@@ -232,14 +238,14 @@ impl Number<'_> {
             Arithmetic::Remainder => left % right,
             Arithmetic::Divide => {
                 // The library's division computes 100 digits, one at a time.
-                let places = if is_integer {
+                let extra_scale = if is_integer {
                     0
                 } else {
                     (DIGITS + 1 + right.digits()).cast_signed()
                 };
 
                 let (dividend, scale) = left
-                    .with_scale(left.fractional_digit_count() + places)
+                    .with_scale(left.fractional_digit_count() + extra_scale)
                     .into_bigint_and_scale();
                 let (divisor, divisor_scale) = right.into_bigint_and_scale();
                 BigDecimal::new(dividend / divisor, scale - divisor_scale)

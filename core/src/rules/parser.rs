@@ -82,7 +82,7 @@ pub(super) fn template(text: &str) -> Parsed<Template> {
     Ok(Template(parts))
 }
 
-fn is_word(character: char) -> bool {
+fn is_identifier_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
@@ -127,7 +127,7 @@ impl<'a> Parser<'a> {
     fn filter(&mut self) -> Parsed<Filter> {
         let start = self.peek();
         let text = self.string()?.unwrap_or_else(|| {
-            self.take_while(|c| is_word(c) || "/+#$-".contains(c))
+            self.take_while(|c| is_identifier_char(c) || "/+#$-".contains(c))
                 .to_owned()
         });
 
@@ -343,7 +343,7 @@ impl<'a> Parser<'a> {
                 Some("case") => self.case()?,
                 Some("null") => Expression::Null,
                 Some("undefined") => Expression::Undefined,
-                Some(word) => Expression::Bool(word == "true"),
+                Some(keyword) => Expression::Bool(keyword == "true"),
                 None => self.field_or_call()?,
             },
         )
@@ -356,7 +356,7 @@ impl<'a> Parser<'a> {
             matches!(
                 (std::mem::replace(&mut previous, c), c),
                 ('e' | 'E', '+' | '-') | (_, '.')
-            ) || is_word(c)
+            ) || is_identifier_char(c)
         });
         Number::parse(digits)
             .map(Expression::Number)
@@ -390,13 +390,13 @@ impl<'a> Parser<'a> {
             branches.push((value, self.expression(0)?));
         }
 
-        let otherwise = if self.eat("else") {
+        let else_branch = if self.eat("else") {
             self.expression(0)?
         } else {
             Expression::Undefined
         };
         self.expect("END")
-            .map(|()| Expression::Case(subject.into(), branches, otherwise.into()))
+            .map(|()| Expression::Case(subject.into(), branches, else_branch.into()))
     }
 
     fn cast(&mut self) -> Parsed<Expression> {
@@ -442,15 +442,18 @@ impl<'a> Parser<'a> {
 
     fn field_or_call(&mut self) -> Parsed<Expression> {
         let start = self.peek();
-        let word = self.take_while(is_word);
-        let name = word.to_lowercase();
-        if word.is_empty() || RESERVED.contains(&name.as_str()) {
+        let identifier = self.take_while(is_identifier_char);
+        let name = identifier.to_lowercase();
+        if identifier.is_empty() || RESERVED.contains(&name.as_str()) {
             self.rest = start;
             return Err(self.expected("an expression"));
         }
 
         if !self.eat("(") {
-            return Ok(Expression::Field(Expression::Row.into(), word.to_owned()));
+            return Ok(Expression::Field(
+                Expression::Row.into(),
+                identifier.to_owned(),
+            ));
         }
         if name == "cast" {
             return self.cast();

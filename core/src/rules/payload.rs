@@ -209,13 +209,15 @@ impl<'a> Reader<'a> {
 fn plain_bytes(bytes: &[u8]) -> usize {
     let splat = |byte| u64::from_le_bytes([byte; 8]);
     // Sets the high bit of the first byte that is below `limit`.
-    let below = |word: u64, limit| word.wrapping_sub(splat(limit)) & !word & splat(0x80);
+    let mask_bytes_below =
+        |chunk: u64, limit| chunk.wrapping_sub(splat(limit)) & !chunk & splat(0x80);
 
     let mut rest = bytes;
-    while let Some((word, next)) = rest.split_first_chunk() {
-        let word = u64::from_le_bytes(*word);
+    while let Some((chunk, next)) = rest.split_first_chunk() {
+        let chunk = u64::from_le_bytes(*chunk);
         // Flipping one bit puts the quote directly after the control characters.
-        let mask = below(word ^ splat(2), b'!') | below(word ^ splat(b'\\'), 1);
+        let mask =
+            mask_bytes_below(chunk ^ splat(2), b'!') | mask_bytes_below(chunk ^ splat(b'\\'), 1);
         if mask != 0 {
             return bytes.len() - rest.len() + mask.trailing_zeros() as usize / 8;
         }

@@ -33,12 +33,12 @@ fn cpu_time() -> Duration {
 
 /// Values that are large, or costly for their size.
 fn costly_payload() -> String {
-    let wide: Value = (0..500).map(|n| (format!("k{n}"), 1)).collect();
+    let wide_object: Value = (0..500).map(|n| (format!("k{n}"), 1)).collect();
     let fields = json!({
         "text": "a".repeat(8000),
         "escaped": "\u{1}é$0".repeat(500),
         "digits": "9".repeat(4000),
-        "wide": wide,
+        "wide": wide_object,
         "numbers": vec![7; 1000],
         "objects": vec![json!({}); 1000],
         "lists": vec![json!([{}]); 1000],
@@ -47,7 +47,7 @@ fn costly_payload() -> String {
 }
 
 fn costly_expressions() -> impl Strategy<Value = String> {
-    let leaves = r"\*|text|escaped|digits|wide|\[wide\]|numbers|objects|lists|3|9e999|7e-999|'a'|''|'z z z'|'Europe/Berlin'";
+    let leaf_strategy = r"\*|text|escaped|digits|wide|\[wide\]|numbers|objects|lists|3|9e999|7e-999|'a'|''|'z z z'|'Europe/Berlin'";
     let forms = vec![
         "[@1, @2, @1]",
         "(@1 = @2)",
@@ -70,7 +70,7 @@ fn costly_expressions() -> impl Strategy<Value = String> {
         "regexp_replace(@1, '.*!|.', @2)",
     ];
 
-    leaves.prop_recursive(3, 16, 2, move |inner| {
+    leaf_strategy.prop_recursive(3, 16, 2, move |inner| {
         let form = (select(forms.clone()), inner.clone(), inner.clone())
             .prop_map(|(form, first, second)| form.replace("@1", &first).replace("@2", &second));
         let call = (select(FUNCTIONS), prop::collection::vec(inner, 3)).prop_map(
@@ -83,8 +83,8 @@ fn costly_expressions() -> impl Strategy<Value = String> {
 }
 
 fn patterns() -> impl Strategy<Value = String> {
-    let leaves = r"[abBéÉ.^$]|\\[dDwWsSbBAz<>]|\[\^?(a-c|é1|\\W|\[:upper:\]|\[:punct:\])\]";
-    leaves.prop_recursive(3, 12, 3, |inner| {
+    let leaf_strategy = r"[abBéÉ.^$]|\\[dDwWsSbBAz<>]|\[\^?(a-c|é1|\\W|\[:upper:\]|\[:punct:\])\]";
+    leaf_strategy.prop_recursive(3, 12, 3, |inner| {
         let parts = prop::collection::vec(inner, 1..4);
         let group = r"(\?[imsU]?:|\?mR:)?";
         let repetition = r"(([*+?]|\{2\}|\{0,2\}|\{2,\})\??)?";

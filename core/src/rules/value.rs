@@ -74,7 +74,7 @@ impl<'a> Value<'a> {
         if let Self::Text(text) = self {
             return [("true", true), ("false", false)]
                 .into_iter()
-                .find_map(|(word, flag)| text.eq_ignore_ascii_case(word).then_some(flag));
+                .find_map(|(literal, flag)| text.eq_ignore_ascii_case(literal).then_some(flag));
         }
         if let Self::Bool(flag) = self {
             Some(*flag)

@@ -59,9 +59,9 @@ impl WantedFields {
             Expression::Chain(first, rest) => {
                 Self::of(first) | Self::of_all(rest.iter().map(|(_, operand)| operand))
             },
-            Expression::Case(subject, branches, otherwise) => {
+            Expression::Case(subject, branches, else_branch) => {
                 let branches = branches.iter().flat_map(|(value, result)| [value, result]);
-                Self::of(subject) | Self::of_all(branches) | Self::of(otherwise)
+                Self::of(subject) | Self::of_all(branches) | Self::of(else_branch)
             },
         }
     }

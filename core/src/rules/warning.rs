@@ -94,17 +94,18 @@ impl Comparison<'_> {
 
     /// Not symmetric: the caller tries both orders.
     fn excludes(&self, other: &Self, budget: &Budget<'_>) -> bool {
-        let holds = |operator| {
+        let is_satisfied = |operator| {
             is_true(apply(operator, Some(&self.value), Some(&other.value), budget).as_ref())
         };
         is_same_field(self.field, other.field)
             && match (self.operator, other.operator) {
-                (Operator::Equal(true), operator) => !holds(operator),
+                (Operator::Equal(true), operator) => !is_satisfied(operator),
                 // A lower and an upper bound overlap if each value is within the other bound.
                 (Operator::Order(lower), Operator::Order(upper))
                     if lower(Greater) && upper(Less) =>
                 {
-                    !holds(other.operator) || (!lower(Equal) && holds(Operator::Equal(true)))
+                    !is_satisfied(other.operator)
+                        || (!lower(Equal) && is_satisfied(Operator::Equal(true)))
                 },
                 _ => false,
             }

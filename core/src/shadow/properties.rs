@@ -129,12 +129,12 @@ fn reference_merge(target: &mut Map<String, Value>, patch: &Map<String, Value>) 
             },
             (Some(Value::Object(target)), Value::Object(patch)) => reference_merge(target, patch),
             (_, Value::Object(patch)) => {
-                let mut fresh = Map::new();
-                reference_merge(&mut fresh, patch);
-                if fresh.is_empty() && !patch.is_empty() {
+                let mut new_object = Map::new();
+                reference_merge(&mut new_object, patch);
+                if new_object.is_empty() && !patch.is_empty() {
                     target.remove(key);
                 } else {
-                    target.insert(key.clone(), Value::Object(fresh));
+                    target.insert(key.clone(), Value::Object(new_object));
                 }
             },
             (_, value) => {

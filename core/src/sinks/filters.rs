@@ -34,22 +34,22 @@ pub fn subscription_groups(mappings: &[Mapping]) -> Vec<Vec<Filter>> {
 }
 
 /// Whether `wide` matches every topic that `narrow` matches.
-pub fn covers(wide: &str, narrow: &str) -> bool {
+pub fn covers(outer_filter: &str, inner_filter: &str) -> bool {
     // A wildcard matches no leading `$`.
-    if wide.starts_with('$') != narrow.starts_with('$') {
+    if outer_filter.starts_with('$') != inner_filter.starts_with('$') {
         return false;
     }
 
-    let mut narrow = narrow.split('/');
-    for level in wide.split('/') {
-        match (level, narrow.next()) {
+    let mut inner_filter = inner_filter.split('/');
+    for level in outer_filter.split('/') {
+        match (level, inner_filter.next()) {
             ("#", _) => return true,
             ("+", Some(other)) if other != "#" => {},
             (_, Some(other)) if level == other => {},
             _ => return false,
         }
     }
-    narrow.next().is_none()
+    inner_filter.next().is_none()
 }
 
 /// Whether a topic can match both filters. In `mapped`, a prefix can precede a wildcard, as in `site-#`.

@@ -120,20 +120,24 @@ impl Conflict {
     pub fn estimated_size(&self) -> usize {
         let FieldConflict {
             member: field,
-            kept,
-            lost,
+            kept: kept_write,
+            lost: lost_write,
             ..
         } = &self.clash;
-        let values = kept.value.iter().chain(&lost.value);
+        let values = kept_write.value.iter().chain(&lost_write.value);
         64 + field.len() + values.map(String::len).sum::<usize>()
     }
 
     /// Describes for users which write won and why.
     pub fn explanation(&self) -> String {
-        let FieldConflict { kept, lost, .. } = &self.clash;
-        let winner = kept.end.as_str();
-        let loser = lost.end.as_str();
-        let lead_secs = kept.at.since(lost.at).as_secs_f64();
+        let FieldConflict {
+            kept: kept_write,
+            lost: lost_write,
+            ..
+        } = &self.clash;
+        let winner = kept_write.end.as_str();
+        let loser = lost_write.end.as_str();
+        let lead_secs = kept_write.at.since(lost_write.at).as_secs_f64();
 
         match self.clash.why {
             ConflictReason::Later if lead_secs < 0.1 => format!(
@@ -171,8 +175,8 @@ fn truncate_value(value: String) -> String {
     if value.len() <= VALUE_BYTES_MAX {
         return value;
     }
-    let beginning = value.get(..value.floor_char_boundary(VALUE_BYTES_MAX));
+    let prefix = value.get(..value.floor_char_boundary(VALUE_BYTES_MAX));
     let mut text = String::new();
-    write_string(&mut text, &format!("{}…", beginning.unwrap_or_default()));
+    write_string(&mut text, &format!("{}…", prefix.unwrap_or_default()));
     text
 }

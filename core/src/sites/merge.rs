@@ -219,22 +219,22 @@ fn excess_fields(
     }
 
     let mut changes = changed_fields(before, content);
-    let mut too_few = 0;
-    let mut enough = changes.len();
-    while too_few + 1 < enough {
-        let middle = too_few.midpoint(enough);
+    let mut lower_bound = 0;
+    let mut upper_bound = changes.len();
+    while lower_bound + 1 < upper_bound {
+        let middle = lower_bound.midpoint(upper_bound);
         let mut candidate = content.clone();
         for (path, _) in changes.iter().take(middle) {
             restore_field(&mut candidate, before, path);
         }
         if is_valid(&candidate) {
-            enough = middle;
+            upper_bound = middle;
         } else {
-            too_few = middle;
+            lower_bound = middle;
         }
     }
 
-    changes.truncate(enough);
+    changes.truncate(upper_bound);
     changes
 }
 

@@ -104,11 +104,11 @@ fn check_broker(address: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     let is_name = !host.is_empty() && host.bytes().all(is_allowed);
     let ip = host.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
-    let is_host = ip.map_or(is_name, |ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
-    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
+    let is_valid_host = ip.map_or(is_name, |ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
+    let is_valid_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     let has_blank = path.chars().any(char::is_whitespace);
 
-    if is_host && is_port && !has_blank {
+    if is_valid_host && is_valid_port && !has_blank {
         Ok(())
     } else {
         Err("must be like `mqtts://10.0.0.5:8883`".to_owned())

@@ -237,15 +237,16 @@ pub(crate) fn resolve_payload_device(
     author: Author<'_>,
     is_fixed: impl FnOnce(&FixedFields) -> bool,
 ) -> Result<DeviceId, DecodeError> {
-    let missing = DecodeError::NoDevice("the payload lacks the field that identifies the device");
-    let device = parse_device_id(name.ok_or(missing)?, publisher)?;
+    let missing_field_error =
+        DecodeError::NoDevice("the payload lacks the field that identifies the device");
+    let device = parse_device_id(name.ok_or(missing_field_error)?, publisher)?;
 
     let is_publisher = publisher.is_some_and(|client| client.as_str() == device.as_str());
-    let allows =
+    let allows_telemetry =
         |policy: &Compiled| policy.may_publish(&format!("umbel/devices/{device}/telemetry"), false);
     let is_authorized = match author {
-        Author::Client(policy) => is_publisher || allows(policy),
-        Author::Device(own_id, policy) => *own_id == device || allows(policy),
+        Author::Client(policy) => is_publisher || allows_telemetry(policy),
+        Author::Device(own_id, policy) => *own_id == device || allows_telemetry(policy),
         Author::Trusted => true,
         Author::Unverified => is_publisher,
         Author::Rule(original, provenance) => {

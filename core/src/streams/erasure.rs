@@ -66,10 +66,10 @@ impl ErasureLog {
 
     /// Iterates in log order.
     pub fn after(&self, number: u64) -> impl Iterator<Item = &Erasure> {
-        let later = self
+        let newer_entries = self
             .by_number
             .range((Bound::Excluded(number), Bound::Unbounded));
-        later.map(|(_, erasure)| erasure)
+        newer_entries.map(|(_, erasure)| erasure)
     }
 
     /// Adds an erasure, which may arrive before earlier ones. Each device keeps only its latest. Idempotent.
@@ -79,8 +79,8 @@ impl ErasureLog {
         if self.latest(device).map(sort_key) >= Some(sort_key(&erasure)) {
             return;
         }
-        if let Some(earlier) = self.by_device.insert(device.into(), erasure.number) {
-            self.by_number.remove(&earlier);
+        if let Some(previous_number) = self.by_device.insert(device.into(), erasure.number) {
+            self.by_number.remove(&previous_number);
         }
         self.by_number.insert(erasure.number, erasure);
     }

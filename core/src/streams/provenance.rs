@@ -236,8 +236,9 @@ impl FixedFields {
 
     pub(crate) fn insert(&mut self, name: &str, value: &str) {
         let bytes = name.len() + value.len() + 2;
-        let fits = value.len() <= Self::VALUE_BYTES_MAX && self.bytes() + bytes <= Self::BYTES_MAX;
-        if fits && !value.contains('\n') && !self.contains(name, value) {
+        let is_within_limits =
+            value.len() <= Self::VALUE_BYTES_MAX && self.bytes() + bytes <= Self::BYTES_MAX;
+        if is_within_limits && !value.contains('\n') && !self.contains(name, value) {
             self.0.reserve(bytes);
             self.0.extend([name, "=", value, "\n"]);
         }

@@ -28,11 +28,11 @@ pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
 }
 
 /// Whether a word is how Python, JavaScript, `printf` or Arduino write a number that is not finite.
-pub(super) fn is_not_finite(word: &str) -> bool {
-    let word = word.strip_prefix(['-', '+']).unwrap_or(word);
+pub(super) fn is_not_finite(token: &str) -> bool {
+    let token = token.strip_prefix(['-', '+']).unwrap_or(token);
     let mut spelling = ["nan", "nan(ind)", "inf", "infinity", "ovf"].into_iter();
     // Older C libraries of Microsoft write `1.#INF` and `1.#QNAN`.
-    word.starts_with("1.#") || spelling.any(|spelling| word.eq_ignore_ascii_case(spelling))
+    token.starts_with("1.#") || spelling.any(|spelling| token.eq_ignore_ascii_case(spelling))
 }
 
 /// A malformed JSON payload as text, with its encoding and its invalid values repaired. `None` if it is not text.
@@ -51,18 +51,18 @@ pub(crate) fn repair_json(json: &str) -> Option<String> {
     let mut previous = ' ';
 
     while let Some((segment, delimiter, after)) = split(rest, |c| ",:[]{}\"".contains(c)) {
-        let word = segment.trim();
+        let token = segment.trim();
         let is_value = matches!(previous, ':' | ',' | '[') && matches!(delimiter, ',' | ']' | '}');
-        if is_value && is_not_finite(word) {
+        if is_value && is_not_finite(token) {
             out.push_str("\"NaN\"");
         } else if !is_value || !has_strings {
             out.push_str(segment);
-        } else if word.is_empty() && previous == ',' && delimiter != ',' {
+        } else if token.is_empty() && previous == ',' && delimiter != ',' {
             out.pop();
-        } else if word.is_empty() && previous != ':' || check(word).is_ok() {
+        } else if token.is_empty() && previous != ':' || check(token).is_ok() {
             out.push_str(segment);
         } else {
-            out.push_str(&parse_bare_word(word).to_string());
+            out.push_str(&parse_unquoted_value(token).to_string());
         }
 
         out.push(delimiter);
@@ -86,22 +86,24 @@ fn split(text: &str, is_delimiter: fn(char) -> bool) -> Option<(&str, char, &str
 }
 
 /// The meaning of an unquoted word that JSON does not allow, such as `None`, `+5` or `ERR`.
-fn parse_bare_word(word: &str) -> Value {
-    match word.to_ascii_lowercase().as_str() {
+fn parse_unquoted_value(token: &str) -> Value {
+    match token.to_ascii_lowercase().as_str() {
         "" | "null" | "none" | "nil" | "undefined" => Value::Null,
         "true" => Value::Bool(true),
         "false" => Value::Bool(false),
-        _ => word
+        _ => token
             .parse::<f64>()
             .ok()
-            .map_or_else(|| Value::from(word), Value::from),
+            .map_or_else(|| Value::from(token), Value::from),
     }
 }
 
 /// Copies a string up to its closing quote, and escapes its control characters. Returns the text after the string.
 fn copy_string<'a>(mut rest: &'a str, out: &mut String) -> &'a str {
-    while let Some((plain, delimiter, after)) = split(rest, |c| c == '"' || c == '\\' || c < ' ') {
-        out.push_str(plain);
+    while let Some((literal_text, delimiter, after)) =
+        split(rest, |c| c == '"' || c == '\\' || c < ' ')
+    {
+        out.push_str(literal_text);
         rest = after;
         match delimiter {
             '"' => {

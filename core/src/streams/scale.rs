@@ -28,15 +28,16 @@ impl Scale {
 
     #[expect(clippy::float_cmp, reason = "exact equality is intended")]
     pub(crate) fn new(factor: f64, addend: f64) -> Self {
-        let integer = |number: f64, divisor: f64| {
-            Some((number * divisor).round()).filter(|integer| integer / divisor == number)
+        let scale_to_integer = |number: f64, divisor: f64| {
+            Some((number * divisor).round())
+                .filter(|scale_to_integer| scale_to_integer / divisor == number)
         };
 
-        let mut divisors = (0..=DECIMAL_PLACES_MAX).map(|places| 10_f64.powi(places));
+        let mut divisors = (0..=DECIMAL_PLACES_MAX).map(|exponent| 10_f64.powi(exponent));
         let decimal = divisors.find_map(|divisor| {
             Some(Self {
-                factor: integer(factor, divisor)?,
-                addend: integer(addend, divisor)?,
+                factor: scale_to_integer(factor, divisor)?,
+                addend: scale_to_integer(addend, divisor)?,
                 divisor,
             })
         });
@@ -55,9 +56,9 @@ impl Scale {
             return scaled;
         }
         // A fractional input is already inexact. Round so that 294.15 - 273.15 gives 21.
-        let larger = product.abs().max(self.addend.abs()) / self.divisor;
-        let mut units = (0..=EXACT_POWER_MAX).map(|places| 10_f64.powi(places));
-        let unit = units.find(|unit| larger * unit >= SIGNIFICANT);
+        let magnitude = product.abs().max(self.addend.abs()) / self.divisor;
+        let mut units = (0..=EXACT_POWER_MAX).map(|exponent| 10_f64.powi(exponent));
+        let unit = units.find(|unit| magnitude * unit >= SIGNIFICANT);
         unit.map_or(scaled, |unit| (scaled * unit).round() / unit)
     }
 }
@@ -70,7 +71,11 @@ pub(super) fn widen_f32(value: f32) -> f64 {
 /// Parses a number. `true` and `on` are 1, and `false` and `off` are 0.
 pub(crate) fn parse_number_or_bool(text: &str) -> Option<f64> {
     let text = text.trim();
-    let is_one_of = |words: [&str; 2]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+    let is_one_of = |spellings: [&str; 2]| {
+        spellings
+            .iter()
+            .any(|literal| text.eq_ignore_ascii_case(literal))
+    };
     let number = text.parse().ok();
     number
         .or_else(|| is_one_of(["true", "on"]).then_some(1.0))

@@ -300,30 +300,31 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, InvalidField> {
 
 pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, InvalidField> {
     let format_name = spec.choice("format", &FORMATS)?.unwrap_or(FormatName::Json);
-    let has = |field: &str| spec.fields().get(field).is_some();
-    let reject = |names: &[&str], detail: &str| match names.iter().find(|field| has(field)) {
-        Some(field) => Err(spec.error(field, detail)),
-        None => Ok(()),
-    };
+    let has_field = |field: &str| spec.fields().get(field).is_some();
+    let reject_fields =
+        |names: &[&str], detail: &str| match names.iter().find(|field| has_field(field)) {
+            Some(field) => Err(spec.error(field, detail)),
+            None => Ok(()),
+        };
 
     let is_senml = matches!(format_name, FormatName::SenmlJson | FormatName::SenmlCbor);
     if is_senml {
-        reject(
+        reject_fields(
             &["metrics"],
             "does not apply to SenML, whose records have names",
         )?;
     } else {
-        reject(&["base_name"], "applies only to SenML")?;
+        reject_fields(&["base_name"], "applies only to SenML")?;
     }
 
     if !matches!(format_name, FormatName::Encoded(_)) {
-        reject(
+        reject_fields(
             &["frame_pointer"],
             "applies only to the formats `hex` and `base64`",
         )?;
     }
-    if format_name != FormatName::Json && !has("frame_pointer") {
-        reject(&JSON_ONLY_FIELDS, "applies only to JSON payloads")?;
+    if format_name != FormatName::Json && !has_field("frame_pointer") {
+        reject_fields(&JSON_ONLY_FIELDS, "applies only to JSON payloads")?;
     }
 
     let base_name = spec
@@ -331,7 +332,7 @@ pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, InvalidField> {
         .unwrap_or(BaseName::Keep);
     Ok(match format_name {
         FormatName::Json => document(spec, selection(spec)?, None)?,
-        FormatName::Encoded(encoding) if has("frame_pointer") => document(
+        FormatName::Encoded(encoding) if has_field("frame_pointer") => document(
             spec,
             PointerTree::default(),
             Some((encoding, fields(spec)?)),

@@ -39,8 +39,8 @@ pub(crate) fn parse_timestamp(text: &str, zone: &Zone, now: Timestamp) -> Option
         return plausible(timestamp, now);
     }
     // In the repeated hour at the end of DST, prefer the later instant unless it is in the future.
-    let [earlier, later] = zone.instants(timestamp);
-    plausible(later, now).or_else(|| plausible(earlier, now))
+    let [earlier_instant, later_instant] = zone.instants(timestamp);
+    plausible(later_instant, now).or_else(|| plausible(earlier_instant, now))
 }
 
 pub(crate) fn plausible(at: Timestamp, now: Timestamp) -> Option<Timestamp> {

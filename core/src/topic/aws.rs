@@ -173,8 +173,8 @@ impl ShadowTopic {
         let rest = rest.strip_prefix("shadow/")?;
         let (shadow, suffix) = match rest.strip_prefix("name/") {
             None => (ShadowKind::Classic, rest),
-            Some(named) => {
-                let (name, suffix) = named.split_once('/')?;
+            Some(name_and_suffix) => {
+                let (name, suffix) = name_and_suffix.split_once('/')?;
                 (ShadowKind::Named(ShadowName::parse(name).ok()?), suffix)
             },
         };

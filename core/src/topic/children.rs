@@ -37,7 +37,7 @@ impl<N> Default for Children<N> {
 }
 
 impl<N> Children<N> {
-    pub(super) fn one(level: Box<str>, node: N) -> Self {
+    pub(super) fn with_child(level: Box<str>, node: N) -> Self {
         Self::Few(vec![(level, node)])
     }
 

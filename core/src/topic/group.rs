@@ -92,8 +92,9 @@ impl<K: Ord, V> Group<K, V> {
         Some(self.members.remove(index).1)
     }
 
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        self.members.retain_mut(|(key, value)| keep(key, value));
+    pub(super) fn retain(&mut self, mut should_keep: impl FnMut(&K, &mut V) -> bool) {
+        self.members
+            .retain_mut(|(key, value)| should_keep(key, value));
     }
 
     fn member_for_draw(&self, random: u64) -> Option<&(K, V)> {

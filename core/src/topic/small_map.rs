@@ -111,14 +111,14 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+    pub(super) fn retain(&mut self, mut should_keep: impl FnMut(&K, &mut V) -> bool) {
         match self {
             Self::Few(entries) => {
-                entries.retain_mut(|(key, value)| keep(key, value));
+                entries.retain_mut(|(key, value)| should_keep(key, value));
                 entries.shrink_to_fit();
             },
             Self::Many(entries) => {
-                entries.retain(keep);
+                entries.retain(should_keep);
                 if entries.len() < SHRINK_THRESHOLD {
                     *self = Self::Few(std::mem::take(&mut **entries).into_iter().collect());
                 }

@@ -129,26 +129,26 @@ pub(super) struct RemovedCounts {
 /// empty.
 pub(super) fn retain_in<K: Ord, V>(
     entries: &mut Entries<K, V>,
-    keep: &mut impl FnMut(&K, &mut V) -> bool,
+    should_keep: &mut impl FnMut(&K, &mut V) -> bool,
     removed: &mut RemovedCounts,
 ) {
     let Some(subscribers) = entries else { return };
     let count_filters =
         |entry: &Subscribers<K, V>| entry.groups.len() + usize::from(!entry.direct.is_empty());
-    let before = count_filters(subscribers);
+    let filters_before = count_filters(subscribers);
 
-    let mut keep = |key: &K, value: &mut V| {
-        let is_kept = keep(key, value);
+    let mut should_keep = |key: &K, value: &mut V| {
+        let is_kept = should_keep(key, value);
         removed.subscribers += usize::from(!is_kept);
         is_kept
     };
-    subscribers.direct.retain(&mut keep);
+    subscribers.direct.retain(&mut should_keep);
     for group in &mut subscribers.groups {
-        group.retain(&mut keep);
+        group.retain(&mut should_keep);
     }
     subscribers.groups.retain(|group| !group.is_empty());
 
-    removed.filters += before - count_filters(subscribers);
+    removed.filters += filters_before - count_filters(subscribers);
     if count_filters(subscribers) == 0 {
         *entries = None;
     }

@@ -107,12 +107,12 @@ impl<K: Ord, V> Trie<K, V> {
         &mut self,
         cursor: &mut SweepCursor,
         mut budget: usize,
-        mut keep: impl FnMut(&K, &mut V) -> bool,
+        mut should_keep: impl FnMut(&K, &mut V) -> bool,
     ) -> bool {
         let mut removed = RemovedCounts::default();
         let is_finished = self
             .root
-            .sweep(cursor, &mut budget, &mut keep, &mut removed);
+            .sweep(cursor, &mut budget, &mut should_keep, &mut removed);
         self.filters -= removed.filters;
         self.subscribers -= removed.subscribers;
         is_finished
@@ -208,7 +208,7 @@ impl<K: Ord, V> Node<K, V> {
         let level = Box::from(level);
         let lower_tail = Box::from(lower_tail);
         let lower = std::mem::replace(self, Self::new(tail));
-        self.children = Children::one(
+        self.children = Children::with_child(
             level,
             Self {
                 tail: lower_tail,
@@ -286,24 +286,24 @@ impl<K: Ord, V> Node<K, V> {
         &mut self,
         cursor: &mut SweepCursor,
         budget: &mut usize,
-        keep: &mut impl FnMut(&K, &mut V) -> bool,
+        should_keep: &mut impl FnMut(&K, &mut V) -> bool,
         removed: &mut RemovedCounts,
     ) -> bool {
-        let resume = cursor.0.pop();
-        if resume.is_none() {
+        let resume_position = cursor.0.pop();
+        if resume_position.is_none() {
             if *budget == 0 {
                 return false;
             }
             *budget -= 1;
-            retain_in(&mut self.exact, keep, removed);
-            retain_in(&mut self.multi_level, keep, removed);
+            retain_in(&mut self.exact, should_keep, removed);
+            retain_in(&mut self.multi_level, should_keep, removed);
         }
 
-        let resume = resume.flatten();
-        if resume.is_none()
+        let resume_position = resume_position.flatten();
+        if resume_position.is_none()
             && let Some(plus) = &mut self.plus
         {
-            if !plus.sweep(cursor, budget, keep, removed) {
+            if !plus.sweep(cursor, budget, should_keep, removed) {
                 cursor.0.push(None);
                 return false;
             }
@@ -312,9 +312,9 @@ impl<K: Ord, V> Node<K, V> {
             }
         }
 
-        let mut next = resume.unwrap_or_default();
+        let mut next = resume_position.unwrap_or_default();
         while let Some((position, level, child)) = self.children.seek(next) {
-            if !child.sweep(cursor, budget, keep, removed) {
+            if !child.sweep(cursor, budget, should_keep, removed) {
                 cursor.0.push(Some(position));
                 return false;
             }

@@ -57,8 +57,8 @@ struct Checksum(u32);
 
 impl fmt::Display for Checksum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for place in (0..6_u32).rev() {
-            let digit = self.0 / 62_u32.pow(place) % 62;
+        for exponent in (0..6_u32).rev() {
+            let digit = self.0 / 62_u32.pow(exponent) % 62;
             let digit = DIGITS.get(digit as usize).copied().unwrap_or(b'0');
             write!(f, "{}", char::from(digit))?;
         }

@@ -62,7 +62,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         drop(writeln!(
             io::stderr(),
             "umbel-edge: {error}{}",
-            advice(&error)
+            error_hint(&error)
         ));
         code
     })
@@ -78,7 +78,7 @@ fn exit_code(error: &Error) -> u8 {
     }
 }
 
-fn advice(error: &Error) -> &'static str {
+fn error_hint(error: &Error) -> &'static str {
     if matches!(error, Error::NotProvisioned { .. }) {
         "\nrun `umbel-edge provision`, or name another folder with --dir"
     } else if matches!(error, Error::Passphrase { .. }) {
@@ -117,7 +117,7 @@ fn provision(dir: &Path, args: &ProvisionArgs) -> Result<()> {
         provisioning = provisioning.secret(secret);
     }
 
-    let (identity, is_new) = provisioning.facts(facts(args)?).complete()?;
+    let (identity, is_new) = provisioning.facts(read_device_info(args)?).complete()?;
     let device = identity.device_id;
     let expiry = clock::format_time(identity.not_after);
     if !is_new {
@@ -161,19 +161,19 @@ fn provisioning_method(args: &ProvisionArgs) -> Result<Door> {
     })
 }
 
-fn facts(args: &ProvisionArgs) -> Result<Value> {
-    let mut facts = folder::Object::new();
+fn read_device_info(args: &ProvisionArgs) -> Result<Value> {
+    let mut device_info = folder::Object::new();
     if let Some(path) = &args.facts {
         let parsed = serde_json::from_str(&files::read_text(path)?);
-        facts = parsed.map_err(|error| Error::invalid(path.display(), error))?;
+        device_info = parsed.map_err(|error| Error::invalid(path.display(), error))?;
     }
 
     if let Some(kind) = &args.kind {
-        facts.insert("device_type".to_owned(), json!(kind));
+        device_info.insert("device_type".to_owned(), json!(kind));
     }
     for (name, value) in [("site_id", &args.site), ("zone", &args.zone)] {
         if let Some(value) = value
-            && let Some(location) = facts
+            && let Some(location) = device_info
                 .entry("location")
                 .or_insert_with(|| json!({}))
                 .as_object_mut()
@@ -181,7 +181,7 @@ fn facts(args: &ProvisionArgs) -> Result<Value> {
             location.insert(name.to_owned(), json!(value));
         }
     }
-    Ok(facts.into())
+    Ok(device_info.into())
 }
 
 fn status(dir: &Path, is_json: bool) -> Result<u8> {

@@ -232,8 +232,9 @@ fn version_parts(version: &str) -> Vec<Vec<u8>> {
     let mut parts: Vec<Vec<u8>> = release
         .trim_start_matches('v')
         .split(['.', '-', '_', ' '])
-        .flat_map(|word| {
-            word.as_bytes()
+        .flat_map(|segment| {
+            segment
+                .as_bytes()
                 .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
         })
         .map(|part| {

@@ -169,8 +169,8 @@ impl Provisioning {
     }
 
     /// Sets the properties that the device registers with: an object with `device_type`, `location` and any other fields.
-    pub fn facts(mut self, facts: Value) -> Self {
-        self.facts = facts;
+    pub fn facts(mut self, device_info: Value) -> Self {
+        self.facts = device_info;
         self
     }
 

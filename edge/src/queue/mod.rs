@@ -173,8 +173,10 @@ impl Queue {
 
         if matches!(result, Err(Error::DiskFull { .. })) && entries.len() > 1 {
             // Smaller transactions need less space, and each frees some.
-            let (front, back) = entries.split_at(entries.len() / 2);
-            return self.remove(front).and_then(|()| self.remove(back));
+            let (first_half, second_half) = entries.split_at(entries.len() / 2);
+            return self
+                .remove(first_half)
+                .and_then(|()| self.remove(second_half));
         }
         result
     }

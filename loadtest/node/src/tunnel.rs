@@ -98,25 +98,25 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     fn start(mut socket: UnixStream) -> io::Result<Arc<Self>> {
-        let this = Arc::new(Self {
+        let outbox = Arc::new(Self {
             bytes: Mutex::new(Some(Vec::new())),
             has_room: Condvar::new(),
         });
 
-        let outbox = Arc::clone(&this);
+        let writer_outbox = Arc::clone(&outbox);
         start_thread(move || {
             let mut batch = Vec::new();
-            while outbox.swap(&mut batch).is_some() && socket.write_all(&batch).is_ok() {
+            while writer_outbox.swap(&mut batch).is_some() && socket.write_all(&batch).is_ok() {
                 if batch.len() < OUTBOX_BYTES_MAX {
                     std::thread::park_timeout(BATCH_DELAY);
                 }
                 batch.clear();
             }
-            outbox.close();
+            writer_outbox.close();
             Ok(())
         })?;
 
-        Ok(this)
+        Ok(outbox)
     }
 
     /// Blocks while the outbox is full, like a slow system call. Backpressure would instead make the

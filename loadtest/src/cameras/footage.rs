@@ -39,17 +39,17 @@ impl Footage {
         let key: [u8; 16] = rand::random();
         let mut entries = vec![("/aes.key".to_owned(), key.to_vec())];
         for (number, segment) in (1..).zip(SEGMENTS) {
-            let mut plain = segment.to_vec();
-            while plain.len() < bytes / SEGMENTS.len() {
-                plain.extend(NULL_PACKET);
-                plain.resize(plain.len().next_multiple_of(PACKET_BYTES), 0xff);
+            let mut plaintext = segment.to_vec();
+            while plaintext.len() < bytes / SEGMENTS.len() {
+                plaintext.extend(NULL_PACKET);
+                plaintext.resize(plaintext.len().next_multiple_of(PACKET_BYTES), 0xff);
             }
             let cipher = cbc::Encryptor::<aes::Aes128>::new(&key.into(), &[0; 16].into());
-            let encrypted = cipher.encrypt_padded_vec::<Pkcs7>(&plain);
+            let encrypted = cipher.encrypt_padded_vec::<Pkcs7>(&plaintext);
             entries.push((format!("/720p/{number}.ts"), encrypted));
         }
 
-        let thumbnail = |(kind, picture): (_, &[u8])| {
+        let zip_thumbnail = |(kind, picture): (_, &[u8])| {
             Ok((
                 kind,
                 zip(&[("thumbnail.jpg".to_owned(), picture.to_vec())])?,
@@ -57,7 +57,10 @@ impl Footage {
         };
         Ok(Self {
             recording: zip(&entries)?,
-            thumbnails: PICTURES.into_iter().map(thumbnail).collect::<Result<_>>()?,
+            thumbnails: PICTURES
+                .into_iter()
+                .map(zip_thumbnail)
+                .collect::<Result<_>>()?,
         })
     }
 }

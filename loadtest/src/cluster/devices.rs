@@ -89,9 +89,9 @@ pub(super) struct Report {
 
 struct Fleet {
     args: DevicesArgs,
-    open: AtomicU64,
-    lost: AtomicU64,
-    mark: Mutex<Instant>,
+    open_connections: AtomicU64,
+    lost_connections: AtomicU64,
+    marked_at: Mutex<Instant>,
     reconnect_times: Mutex<Vec<Instant>>,
     failures: Mutex<BTreeMap<String, u64>>,
 }
@@ -100,9 +100,9 @@ struct Fleet {
 pub(super) async fn run(args: DevicesArgs) -> Result<()> {
     let fleet = Arc::new(Fleet {
         args,
-        open: AtomicU64::new(0),
-        lost: AtomicU64::new(0),
-        mark: Mutex::new(Instant::now()),
+        open_connections: AtomicU64::new(0),
+        lost_connections: AtomicU64::new(0),
+        marked_at: Mutex::new(Instant::now()),
         reconnect_times: Mutex::default(),
         failures: Mutex::default(),
     });
@@ -128,14 +128,14 @@ impl Fleet {
         for command in io::stdin().lock().lines() {
             let command = command?;
             if command == "mark" {
-                *self.mark.lock().expect("the lock is not poisoned") = Instant::now();
+                *self.marked_at.lock().expect("the lock is not poisoned") = Instant::now();
             }
 
             let response = match command.as_str() {
                 "report" => serde_json::to_string(&self.report())?,
                 _ => serde_json::to_string(&State {
-                    open: self.open.load(Ordering::Relaxed),
-                    lost: self.lost.load(Ordering::Relaxed),
+                    open: self.open_connections.load(Ordering::Relaxed),
+                    lost: self.lost_connections.load(Ordering::Relaxed),
                 })?,
             };
             writeln!(stdout, "{response}")?;
@@ -145,7 +145,7 @@ impl Fleet {
     }
 
     fn report(&self) -> Report {
-        let mark = *self.mark.lock().expect("the lock is not poisoned");
+        let mark = *self.marked_at.lock().expect("the lock is not poisoned");
         let since_mark = |time: &Instant| time.saturating_duration_since(mark).as_millis();
         let reconnect_times = self
             .reconnect_times
@@ -178,10 +178,10 @@ impl Fleet {
                         reconnect_times.push(Instant::now());
                     }
 
-                    self.open.fetch_add(1, Ordering::Relaxed);
+                    self.open_connections.fetch_add(1, Ordering::Relaxed);
                     let cause = self.keep_alive(client).await;
-                    self.open.fetch_sub(1, Ordering::Relaxed);
-                    self.lost.fetch_add(1, Ordering::Relaxed);
+                    self.open_connections.fetch_sub(1, Ordering::Relaxed);
+                    self.lost_connections.fetch_add(1, Ordering::Relaxed);
                     was_lost = true;
                     self.fail(&cause);
                 },

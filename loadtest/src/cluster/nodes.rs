@@ -129,31 +129,32 @@ impl Nodes {
         let total = plan.nodes + plan.gateways;
         let links = (0..total).map(|_| link_address(None));
         let links: Vec<String> = links.collect();
-        let mut this = Self {
+        let mut cluster = Self {
             nodes: Vec::new(),
             shards: plan.shards,
         };
 
         for n in 0..plan.nodes {
             let launcher = plan.launcher(n, &links, configure)?;
-            match this.nodes.first().zip(links.first()) {
+            match cluster.nodes.first().zip(links.first()) {
                 None => launcher.init()?,
                 Some((first, seed)) => {
                     let token = launcher.token(first.at("http")?)?;
                     launcher.join(seed, &token)?;
                 },
             }
-            this.nodes.push(launcher.start()?);
+            cluster.nodes.push(launcher.start()?);
             // Yield, so that a signal can cancel the startup.
             yield_now().await;
         }
 
-        this.add_gateways(plan, &links, configure).await?;
-        this.wait_healthy(plan.nodes)
+        cluster.add_gateways(plan, &links, configure).await?;
+        cluster
+            .wait_healthy(plan.nodes)
             .await
             .with_context(|| format!("logs are in {}", plan.folder.display()))?;
-        this.wait_balanced(plan.nodes).await?;
-        Ok(this)
+        cluster.wait_balanced(plan.nodes).await?;
+        Ok(cluster)
     }
 
     /// Starts the gateways concurrently, because there can be dozens.

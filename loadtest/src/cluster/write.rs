@@ -108,15 +108,15 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
         "connects/s"
     );
 
-    let runs = args
+    let combinations = args
         .nodes
         .iter()
-        .flat_map(|count| args.change_log.iter().map(|is_on| (*count, *is_on)));
-    for (run, (count, change_log)) in runs.enumerate() {
+        .flat_map(|node_count| args.change_log.iter().map(|is_on| (*node_count, *is_on)));
+    for (run_index, (node_count, change_log)) in combinations.enumerate() {
         let plan = Plan {
             umbel: &args.common.umbel,
-            folder: &folder.subdir(&format!("run-{run}-nodes-{count}"))?,
-            nodes: count,
+            folder: &folder.subdir(&format!("run-{run_index}-nodes-{node_count}"))?,
+            nodes: node_count,
             gateways: 0,
             shards: args.shards,
             huge_pages: false,

@@ -70,7 +70,7 @@ impl Broker {
             .with_context(|| program.display().to_string())?;
 
         let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let mut this = Self {
+        let mut broker = Self {
             child,
             group: group.context("the broker has ended")?,
             address,
@@ -80,22 +80,22 @@ impl Broker {
 
         let started_at = Instant::now();
         while TcpStream::connect(address).await.is_err() {
-            if let Some(status) = this.child.try_wait()? {
+            if let Some(status) = broker.child.try_wait()? {
                 bail!(
                     "{} ended: {status}\n{}",
                     program.display(),
-                    this.output_tail()
+                    broker.output_tail()
                 );
             }
             ensure!(
                 started_at.elapsed() < START_TIMEOUT,
                 "{} did not open its port\n{}",
                 program.display(),
-                this.output_tail()
+                broker.output_tail()
             );
             sleep(Duration::from_millis(50)).await;
         }
-        Ok(this)
+        Ok(broker)
     }
 
     fn output_tail(&self) -> String {

@@ -47,12 +47,12 @@ pub(super) fn wiring(numbers: &[u32]) -> Value {
     let mut pins = Vec::new();
     for number in numbers {
         let id = FIRST + number * 10;
-        let place = PLACES.get(*number as usize);
-        let place = place.map_or_else(
+        let location = PLACES.get(*number as usize);
+        let location = location.map_or_else(
             || format!("Room {}", number + 1),
-            |place| (*place).to_owned(),
+            |location| (*location).to_owned(),
         );
-        devices.push(json!({"deviceid": id, "devicename": place, "devicetemplateid": CONTROLLER, "macaddress": super::mac(*number)}));
+        devices.push(json!({"deviceid": id, "devicename": location, "devicetemplateid": CONTROLLER, "macaddress": super::mac(*number)}));
 
         connectors.extend(
             (1..=4).map(
@@ -62,7 +62,7 @@ pub(super) fn wiring(numbers: &[u32]) -> Value {
         for (connector, position, template, label) in
             [(1, 1, CLIMATE, "climate"), (4, 3, POWER, "power")]
         {
-            devices.push(json!({"deviceid": id + connector, "devicename": format!("{place} {label}"), "devicetemplateid": template}));
+            devices.push(json!({"deviceid": id + connector, "devicename": format!("{location} {label}"), "devicetemplateid": template}));
             pins.push(json!({"pinid": id + connector, "connectorid": id + connector, "position": position, "deviceid": id + connector}));
         }
     }

@@ -29,11 +29,12 @@ pub(super) fn enrollment(person: u16) -> Value {
 }
 
 pub(super) fn heartbeat(now: Timestamp) -> Value {
-    let around = |usual: f64| (usual * 10.0 + rand::random_range(-40.0..40.0_f64)).round() / 10.0;
+    let add_jitter =
+        |baseline: f64| (baseline * 10.0 + rand::random_range(-40.0..40.0_f64)).round() / 10.0;
     json!({
         "timestamp": now.rfc3339(),
         "status": "operational",
-        "metrics": {"cpu_percent": around(45.0), "memory_percent": around(62.0), "temperature_c": around(52.0)},
+        "metrics": {"cpu_percent": add_jitter(45.0), "memory_percent": add_jitter(62.0), "temperature_c": add_jitter(52.0)},
         "queue_depth": 0,
     })
 }

@@ -109,8 +109,8 @@ impl LargeNodeArgs {
     }
 
     pub(super) fn phases(&self) -> impl Iterator<Item = PhaseKind> {
-        let all = PhaseKind::value_variants().iter().copied();
-        all.filter(|phase| self.includes(*phase))
+        let all_phases = PhaseKind::value_variants().iter().copied();
+        all_phases.filter(|phase| self.includes(*phase))
     }
 
     pub(super) fn phase_limit(&self, phase: PhaseKind) -> Duration {
@@ -150,8 +150,8 @@ impl LargeNodeArgs {
             "the phase `kill` needs --nodes 3"
         );
 
-        let never = Span::from_duration(self.time_limit() * 2);
-        let sample = 1.0 / f64::from(ONE_IN);
+        let beyond_run_end = Span::from_duration(self.time_limit() * 2);
+        let sample_share = 1.0 / f64::from(ONE_IN);
         let keep_alive = Span::seconds(self.keep_alive.into());
         let filters = (0..self.filters).map(|nth| format!("devices/{{device}}/commands/{nth}"));
 
@@ -180,26 +180,28 @@ impl LargeNodeArgs {
             },
             reports: Some(Reports {
                 every: self.heartbeat,
-                after: never,
+                after: beyond_run_end,
             }),
             silence: self.includes(PhaseKind::Silence).then_some(Silence {
-                share: sample,
-                after: never,
+                share: sample_share,
+                after: beyond_run_end,
                 cut: false,
             }),
             broadcast: Some(Broadcast {
-                every: never,
+                every: beyond_run_end,
                 bytes: 16 << 10,
                 qos: 1,
                 topic: BROADCAST_TOPIC.to_owned(),
                 persistent_sessions: Some(self.recipients()),
             }),
             desired: Some(Desired {
-                share: sample,
-                after: never,
+                share: sample_share,
+                after: beyond_run_end,
                 via: Via::Shadow,
             }),
-            storm: Some(Storm { after: never }),
+            storm: Some(Storm {
+                after: beyond_run_end,
+            }),
             ..Shape::default()
         };
 

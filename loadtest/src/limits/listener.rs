@@ -22,7 +22,7 @@ pub(super) fn files_left(servers: &[SocketAddr]) -> Option<u64> {
     });
     let holders = processes.filter(|process| holds(&process.path(), &sockets));
     let left: Vec<u64> = holders
-        .filter_map(|process| left(&process.path()))
+        .filter_map(|process| free_file_descriptors(&process.path()))
         .collect();
     (!left.is_empty()).then(|| left.iter().sum())
 }
@@ -52,15 +52,15 @@ fn holds(process: &Path, sockets: &BTreeSet<PathBuf>) -> bool {
     links.any(|link| sockets.contains(&link))
 }
 
-fn left(process: &Path) -> Option<u64> {
+fn free_file_descriptors(process: &Path) -> Option<u64> {
     let limits = fs::read_to_string(process.join("limits")).ok()?;
     let row = limits
         .lines()
         .find_map(|row| row.strip_prefix("Max open files"))?;
     // `unlimited` does not parse as a number.
     let limit = row.split_whitespace().next()?.parse().unwrap_or(u64::MAX);
-    let open = fs::read_dir(process.join("fd")).ok()?.count() as u64;
-    Some(limit.saturating_sub(open))
+    let open_files = fs::read_dir(process.join("fd")).ok()?.count() as u64;
+    Some(limit.saturating_sub(open_files))
 }
 
 #[cfg(test)]
@@ -75,7 +75,7 @@ mod tests {
         crate::limits::raise_files().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let own = left(Path::new("/proc/self")).unwrap();
+        let own = free_file_descriptors(Path::new("/proc/self")).unwrap();
         let found = files_left(&[address]).unwrap();
         // Other tests of this process open and close files, too.
         assert!(found.abs_diff(own) < 100, "{found} of {own}");

@@ -31,20 +31,20 @@ pub(super) fn all(
     observations: &Observations,
     plan: &Plan,
 ) -> Vec<Finding> {
-    let figures = Figures {
+    let measurements = Figures {
         report,
         seconds,
         observations,
         devices: plan.devices.into(),
     };
     let parts = [
-        figures.if_run(HOLD, figures.held()),
-        figures.if_run(GATEWAY, figures.gateway()),
-        figures.if_run(OWNER, figures.owner()),
-        figures.if_run(SILENCE, figures.silence()),
-        figures.if_run(CHANGE, figures.change()),
-        figures.whole_run(),
-        figures.if_run(HOLD, figures.costs()),
+        measurements.if_run(HOLD, measurements.steady_state_findings()),
+        measurements.if_run(GATEWAY, measurements.gateway()),
+        measurements.if_run(OWNER, measurements.owner()),
+        measurements.if_run(SILENCE, measurements.silence()),
+        measurements.if_run(CHANGE, measurements.change()),
+        measurements.whole_run(),
+        measurements.if_run(HOLD, measurements.costs()),
     ];
     parts.concat()
 }
@@ -76,14 +76,14 @@ impl Figures<'_> {
         percentiles.copied().unwrap_or_default()
     }
 
-    fn held(&self) -> Vec<Finding> {
+    fn steady_state_findings(&self) -> Vec<Finding> {
         let connected = self.count(HOLD, Count::Connected);
-        let measuring = self
+        let first_measured = self
             .seconds
             .iter()
             .find(|second| second.stage == Stage::Measuring);
-        let ramp = measuring.map_or(0.0, |first| first.elapsed_seconds);
-        let rate = connected as f64 / ramp.max(1.0);
+        let ramp_seconds = first_measured.map_or(0.0, |first| first.elapsed_seconds);
+        let rate = connected as f64 / ramp_seconds.max(1.0);
         let hold_seconds = self.phase(HOLD).map_or(0.0, |phase| phase.seconds);
         let lost = self.count(HOLD, Count::ConnectionsLost);
         let ping = self.latency(HOLD, Latency::Ping);
@@ -92,7 +92,7 @@ impl Figures<'_> {
             Finding::with_target(
                 "devices connected",
                 self.devices.to_string(),
-                format!("{connected}, after {ramp:.0} s ({rate:.0} a second)"),
+                format!("{connected}, after {ramp_seconds:.0} s ({rate:.0} a second)"),
                 connected == self.devices,
             ),
             Finding::with_target(
@@ -131,44 +131,45 @@ impl Figures<'_> {
         let lost = self.phase(GATEWAY).map(|phase| &phase.lost_from);
         let lost = lost.into_iter().flatten();
         // The first gateway was killed.
-        let (own, others): (Vec<_>, Vec<_>) = lost.partition(|(gateway, _)| **gateway == 0);
+        let (lost_on_killed, lost_on_others): (Vec<_>, Vec<_>) =
+            lost.partition(|(gateway, _)| **gateway == 0);
         let count = |lost: Vec<(&u16, &u64)>| lost.iter().map(|(_, count)| **count).sum::<u64>();
-        let own = count(own);
-        let others = count(others);
+        let lost_on_killed = count(lost_on_killed);
+        let lost_on_others = count(lost_on_others);
 
         vec![
             Finding::with_target(
                 "devices of a killed gateway back",
-                format!("all {own}"),
+                format!("all {lost_on_killed}"),
                 format!("{} devices after {}", reconnects.count, times(&reconnects)),
                 self.observations.all_reconnected,
             ),
             Finding::with_target(
                 "connections of other gateways lost",
                 "0",
-                others.to_string(),
-                others == 0,
+                lost_on_others.to_string(),
+                lost_on_others == 0,
             ),
         ]
     }
 
     fn owner(&self) -> Vec<Finding> {
         let lost = self.count(OWNER, Count::ConnectionsLost);
-        let failover_time = self.observations.owned_after;
+        let failover_time = self.observations.time_to_failover;
         vec![
             Finding::with_target(
                 "shards of a killed owner have another",
                 format!("within {} s", FAILOVER_TIME_MAX.as_secs()),
-                when(failover_time),
+                format_elapsed(failover_time),
                 failover_time.is_some_and(|failover_time| failover_time <= FAILOVER_TIME_MAX),
             ),
             Finding::informational(
                 "their devices are served again",
-                when(self.observations.answered_after),
+                format_elapsed(self.observations.time_to_first_response),
             ),
             Finding::informational(
                 "their shards are fully loaded",
-                when(self.observations.served_after),
+                format_elapsed(self.observations.time_to_loaded),
             ),
             Finding::with_target("connections lost by it", "0", lost.to_string(), lost == 0),
         ]
@@ -233,8 +234,8 @@ impl Figures<'_> {
         let false_wills = self.report.count(Count::FalselyOffline);
         let heartbeat = self.report.shape.heartbeat.every;
         let slowest = self.report.ping.max_ms / 1000.0;
-        let keeps_up = slowest < heartbeat.duration().as_secs_f64();
-        let advice = if keeps_up {
+        let is_fast_enough = slowest < heartbeat.duration().as_secs_f64();
+        let hint = if is_fast_enough {
             String::new()
         } else {
             format!("; {TOO_SLOW}")
@@ -256,37 +257,37 @@ impl Figures<'_> {
             Finding::with_target(
                 "slowest heartbeat",
                 format!("under {heartbeat}"),
-                format!("{slowest:.1} s{advice}"),
-                keeps_up,
+                format!("{slowest:.1} s{hint}"),
+                is_fast_enough,
             ),
         ]
     }
 
     fn costs(&self) -> Vec<Finding> {
-        let hold = self
+        let hold_phase = self
             .phase(HOLD)
             .and_then(|phase| Some((phase.seconds, phase.server?)));
-        let (seconds, server) = hold.unwrap_or_default();
-        let before = self.observations.idle_bytes;
-        let after = self.observations.held_bytes;
+        let (seconds, server) = hold_phase.unwrap_or_default();
+        let idle_bytes = self.observations.idle_bytes;
+        let connected_bytes = self.observations.held_bytes;
         let devices = self.devices as f64;
-        let connecting = self.report.server_connecting.unwrap_or_default();
+        let connect_usage = self.report.server_connecting.unwrap_or_default();
 
         vec![
             Finding::informational(
                 "all nodes while devices connect",
                 format!(
                     "{:.0} µs a device, heartbeats included",
-                    connecting.cpu_seconds * 1e6 / devices
+                    connect_usage.cpu_seconds * 1e6 / devices
                 ),
             ),
             Finding::informational(
                 "memory of the whole machine",
                 format!(
                     "{:.2} GiB, {:.2} before devices came: {:.0} bytes a device",
-                    after as f64 / GIB,
-                    before as f64 / GIB,
-                    after.saturating_sub(before) as f64 / devices
+                    connected_bytes as f64 / GIB,
+                    idle_bytes as f64 / GIB,
+                    connected_bytes.saturating_sub(idle_bytes) as f64 / devices
                 ),
             ),
             Finding::informational(
@@ -305,7 +306,7 @@ impl Figures<'_> {
     }
 }
 
-fn when(elapsed: Option<Duration>) -> String {
+fn format_elapsed(elapsed: Option<Duration>) -> String {
     elapsed.map_or_else(
         || "never".to_owned(),
         |elapsed| format!("after {:.1} s", elapsed.as_secs_f64()),

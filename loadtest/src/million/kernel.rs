@@ -10,7 +10,7 @@ const FOLDER: &str = "/proc/sys";
 /// A sysctl whose last number is a limit.
 struct Setting {
     name: &'static str,
-    needed: u64,
+    minimum: u64,
     /// The run cannot succeed with a lower value.
     is_required: bool,
 }
@@ -21,51 +21,51 @@ pub(super) struct SysctlGuard(Vec<(&'static str, String)>);
 impl SysctlGuard {
     /// Raises the limits for this many local connections, and prints each change.
     pub(super) fn raise(connections: u64) -> Result<Self> {
-        let mut this = Self(Vec::new());
-        for setting in needed(connections) {
-            this.set(&setting)?;
+        let mut guard = Self(Vec::new());
+        for setting in required_settings(connections) {
+            guard.set(&setting)?;
         }
-        Ok(this)
+        Ok(guard)
     }
 
     /// Gives new network namespaces their own TCP hash table for `sockets` sockets.
     pub(super) fn for_namespaces(sockets: u64) -> Result<Self> {
-        let mut this = Self(Vec::new());
-        this.set(&Setting {
+        let mut guard = Self(Vec::new());
+        guard.set(&Setting {
             name: "net.ipv4.tcp_child_ehash_entries",
-            needed: sockets,
+            minimum: sockets,
             is_required: true,
         })?;
-        Ok(this)
+        Ok(guard)
     }
 
     fn set(
         &mut self,
         Setting {
             name,
-            needed,
+            minimum,
             is_required,
         }: &Setting,
     ) -> Result<()> {
         // A sysctl that this kernel lacks imposes no limit.
-        let Ok(before) = fs::read_to_string(path(name)) else {
+        let Ok(old_value) = fs::read_to_string(path(name)) else {
             return Ok(());
         };
-        let before = before.trim().to_owned();
-        let Some(after) = raised(&before, *needed) else {
+        let old_value = old_value.trim().to_owned();
+        let Some(new_value) = raised(&old_value, *minimum) else {
             return Ok(());
         };
 
-        match fs::write(path(name), &after) {
+        match fs::write(path(name), &new_value) {
             Ok(()) => {
-                eprintln!("kernel: {name} = {after} ({before} again at the end)");
-                self.0.push((name, before));
+                eprintln!("kernel: {name} = {new_value} ({old_value} again at the end)");
+                self.0.push((name, old_value));
             },
             Err(error) if *is_required => bail!(
-                "{name} is {before}, {needed} are needed, and it cannot be set here ({error}); set it as root, or choose a smaller --scale"
+                "{name} is {old_value}, {minimum} are needed, and it cannot be set here ({error}); set it as root, or choose a smaller --scale"
             ),
             Err(error) => {
-                eprintln!("kernel: {name} stays {before}, {needed} would be better ({error})");
+                eprintln!("kernel: {name} stays {old_value}, {minimum} would be better ({error})");
             },
         }
         Ok(())
@@ -91,46 +91,46 @@ pub(super) fn number(name: &str) -> Option<i64> {
     fs::read_to_string(path(name)).ok()?.trim().parse().ok()
 }
 
-fn needed(connections: u64) -> [Setting; 3] {
+fn required_settings(connections: u64) -> [Setting; 3] {
     // Connections are only tracked where a firewall or the like asks for it.
-    let tracked = number("net.netfilter.nf_conntrack_count").map_or(0, i64::unsigned_abs);
+    let conntrack_count = number("net.netfilter.nf_conntrack_count").map_or(0, i64::unsigned_abs);
     [
         Setting {
             name: "fs.file-max",
-            needed: connections * 2 + 100_000,
+            minimum: connections * 2 + 100_000,
             is_required: true,
         },
         Setting {
             name: "net.netfilter.nf_conntrack_max",
-            needed: tracked + connections * 5 / 4,
-            is_required: tracked > 0,
+            minimum: conntrack_count + connections * 5 / 4,
+            is_required: conntrack_count > 0,
         },
         // In pages: one per socket, in case all send at the same time.
         Setting {
             name: "net.ipv4.tcp_mem",
-            needed: connections * 2,
+            minimum: connections * 2,
             is_required: false,
         },
     ]
 }
 
 /// The setting with its last number raised; `None` if it is high enough. The numbers before it stay below.
-fn raised(before: &str, needed: u64) -> Option<String> {
-    let numbers: Vec<u64> = before
+fn raised(old_value: &str, minimum: u64) -> Option<String> {
+    let numbers: Vec<u64> = old_value
         .split_whitespace()
         .map(|number| number.parse().ok())
         .collect::<Option<_>>()?;
     let (last, others) = numbers.split_last()?;
-    if *last >= needed {
+    if *last >= minimum {
         return None;
     }
 
     let mut numbers: Vec<String> = others.iter().map(u64::to_string).collect();
     // The preceding number is the memory pressure threshold.
     if let Some(before_last) = numbers.last_mut() {
-        *before_last = (needed / 4 * 3).to_string();
+        *before_last = (minimum / 4 * 3).to_string();
     }
-    numbers.push(needed.to_string());
+    numbers.push(minimum.to_string());
     Some(numbers.join("\t"))
 }
 

@@ -36,13 +36,13 @@ impl Bystanders {
 
     /// Returns the average cores used since the snapshot by the processes that still run.
     pub(super) fn cores_since(&self) -> Result<f64> {
-        let later = Self::now()?;
-        let before = |pid| self.cpu.get(pid).copied().unwrap_or_default();
-        let processes = later.cpu.iter();
+        let current = Self::now()?;
+        let previous_cpu = |pid| self.cpu.get(pid).copied().unwrap_or_default();
+        let processes = current.cpu.iter();
         let cpu_used: Duration = processes
-            .map(|(pid, cpu)| cpu.saturating_sub(before(pid)))
+            .map(|(pid, cpu)| cpu.saturating_sub(previous_cpu(pid)))
             .sum();
-        Ok(cpu_used.div_duration_f64(later.sampled_at.duration_since(self.sampled_at)))
+        Ok(cpu_used.div_duration_f64(current.sampled_at.duration_since(self.sampled_at)))
     }
 }
 

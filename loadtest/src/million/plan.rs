@@ -93,42 +93,48 @@ impl Plan {
     /// Checks that memory and disk suffice, and describes the expected usage.
     pub(super) fn check(self, memory: u64, disk: u64) -> Result<String> {
         let devices = u64::from(self.devices);
-        let needed =
+        let required_memory =
             devices * (limits::KERNEL_BOTH_ENDS + DEVICE_BYTES) + self.nodes() * NODE_BYTES;
-        let usable = memory / 100 * limits::MEMORY_PERCENT;
+        let usable_memory = memory / 100 * limits::MEMORY_PERCENT;
         ensure!(
-            needed <= usable,
+            required_memory <= usable_memory,
             "memory: {devices} devices and {} nodes take {} MiB, {} MiB are available; choose a smaller --scale",
             self.nodes(),
-            needed >> 20,
-            usable >> 20
+            required_memory >> 20,
+            usable_memory >> 20
         );
 
-        let space = devices * DEVICE_DISK + self.nodes() * NODE_DISK;
+        let required_disk = devices * DEVICE_DISK + self.nodes() * NODE_DISK;
         ensure!(
-            space <= disk,
+            required_disk <= disk,
             "disk: the nodes' data takes {} MiB, {} MiB are free; name another --folder",
-            space >> 20,
+            required_disk >> 20,
             disk >> 20
         );
 
         Ok(format!(
             "{devices} devices on {} gateways, {OWNERS} nodes with shards; {} of {} MiB of memory, {} of {} MiB of disk",
             self.gateways,
-            needed >> 20,
-            usable >> 20,
-            space >> 20,
+            required_memory >> 20,
+            usable_memory >> 20,
+            required_disk >> 20,
             disk >> 20
         ))
     }
 
     /// Builds the load shape. The silence and the change start only on their cue.
-    pub(super) fn shape(self, connect_rate: f64, hold: Span, heartbeat: Span) -> Result<Shape> {
+    pub(super) fn shape(
+        self,
+        connect_rate: f64,
+        hold_duration: Span,
+        heartbeat: Span,
+    ) -> Result<Shape> {
         let keep_alive = Span::from_duration(heartbeat.duration() * BEATS_PER_KEEP_ALIVE);
         let share = 1.0 / f64::from(ONE_IN);
         // Longer than all phases together may take.
-        let duration = hold.duration() + keep_alive.duration() * 3 + super::PHASE_TIMEOUT * 5;
-        let never = Span::from_duration(duration * 2);
+        let duration =
+            hold_duration.duration() + keep_alive.duration() * 3 + super::PHASE_TIMEOUT * 5;
+        let beyond_run_end = Span::from_duration(duration * 2);
 
         let load_shape = Shape {
             about: "A million devices, or a part of it, while nodes of their cluster die."
@@ -142,17 +148,17 @@ impl Plan {
                 every: heartbeat,
                 while_connecting: Some(keep_alive),
                 // On a slow machine, reconnects would only add load. A finding reports late responses.
-                timeout: Some(never),
+                timeout: Some(beyond_run_end),
                 ..Heartbeat::default()
             },
             silence: Some(Silence {
                 share,
-                after: never,
+                after: beyond_run_end,
                 cut: false,
             }),
             desired: Some(Desired {
                 share,
-                after: never,
+                after: beyond_run_end,
                 via: Via::Shadow,
             }),
             ..Shape::default()

@@ -45,7 +45,7 @@ pub(super) struct Scenario {
     devices: u64,
     /// Memory that was available before the nodes started.
     free_memory: u64,
-    hold: Duration,
+    hold_duration: Duration,
     heartbeat: Duration,
 }
 
@@ -61,11 +61,11 @@ pub(super) struct Observations {
     /// All devices of the killed gateway reconnected in time.
     pub(super) all_reconnected: bool,
     /// Time until the killed node owned no shard.
-    pub(super) owned_after: Option<Duration>,
+    pub(super) time_to_failover: Option<Duration>,
     /// Time until requests for single devices succeeded.
-    pub(super) answered_after: Option<Duration>,
+    pub(super) time_to_first_response: Option<Duration>,
     /// Time until the new owners had loaded all their devices.
-    pub(super) served_after: Option<Duration>,
+    pub(super) time_to_loaded: Option<Duration>,
     /// Offline events for silent devices. `falsely_offline` counts those for other devices, at any
     /// time.
     pub(super) offline: u64,
@@ -80,14 +80,14 @@ impl Scenario {
         nodes: Nodes,
         free_memory: u64,
         plan: &Plan,
-        hold: Span,
+        hold_duration: Span,
         heartbeat: Span,
     ) -> Self {
         Self {
             nodes,
             devices: plan.devices.into(),
             free_memory,
-            hold: hold.duration(),
+            hold_duration: hold_duration.duration(),
             heartbeat: heartbeat.duration(),
         }
     }
@@ -112,7 +112,7 @@ impl Scenario {
 
         controller.phase(HOLD).await?;
         let others = Bystanders::now()?;
-        controller.wait_until(self.hold, |_| false).await?;
+        controller.wait_until(self.hold_duration, |_| false).await?;
         observations.held_bytes = self.used_memory()?;
         observations.others_cores = others.cores_since()?;
         self.wait_for_recovery(&mut controller).await?;
@@ -227,14 +227,15 @@ impl Scenario {
         self.nodes.kill(victim)?;
         let killed_at = Instant::now();
 
-        observations.owned_after = self.nodes.wait_for_failover(node_id, PHASE_TIMEOUT).await?;
+        observations.time_to_failover =
+            self.nodes.wait_for_failover(node_id, PHASE_TIMEOUT).await?;
         self.read_devices(killed_at).await?;
-        observations.answered_after = Some(killed_at.elapsed());
+        observations.time_to_first_response = Some(killed_at.elapsed());
         let is_served = self
             .nodes
             .wait_all_served(OWNERS - 1, PHASE_TIMEOUT)
             .await?;
-        observations.served_after = is_served.then(|| killed_at.elapsed());
+        observations.time_to_loaded = is_served.then(|| killed_at.elapsed());
         Ok(())
     }
 }

@@ -46,7 +46,7 @@ pub(super) struct Bench<'a> {
     pub(super) certificates: Certificates,
     umbel: PathBuf,
     folder: WorkDir,
-    runs: u32,
+    run_count: u32,
 }
 
 /// Operations per second of nodes that are limited to the CPU time of `cores`.
@@ -79,7 +79,7 @@ impl<'a> Bench<'a> {
             certificates: Certificates::generate_in(&umbel, credentials)?,
             umbel,
             folder,
-            runs: 0,
+            run_count: 0,
         })
     }
 
@@ -91,10 +91,10 @@ impl<'a> Bench<'a> {
         script: impl AsyncFnOnce(RunContext<'_>) -> Result<()>,
     ) -> Result<(Report, Vec<SecondStats>)> {
         shape.check()?;
-        self.runs += 1;
+        self.run_count += 1;
         let plan = Plan {
             umbel: &self.umbel,
-            folder: &self.folder.subdir(&format!("run-{}", self.runs))?,
+            folder: &self.folder.subdir(&format!("run-{}", self.run_count))?,
             nodes: self.args.nodes.unwrap_or(default_nodes).into(),
             gateways: 0,
             shards: self.args.shards,

@@ -95,7 +95,7 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
             .await?;
 
         // Even a node that collapses serves clients until its queues have filled.
-        let steady = rates::window(
+        let steady_window = rates::window(
             rates::stage(&seconds, Stage::Connecting),
             duration_secs / 2 - 1,
             duration_secs,
@@ -103,7 +103,7 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
         let title = format!("connects at {factor} times the capacity");
         bench.findings.push(rates::goal(
             &title,
-            rates::rate(steady, Count::Connects),
+            rates::rate(steady_window, Count::Connects),
             percent,
             capacity.rate,
         ));

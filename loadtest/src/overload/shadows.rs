@@ -24,10 +24,13 @@ const NORMAL_MS: f64 = 500.0;
 const CONNECTING_MAX: u32 = 256;
 
 pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
-    let shipped = Shape::find("shadow-burst")?;
-    let interval = shipped.burst.context("shadow-burst has no [burst]")?.every;
-    let shipped_rate = f64::from(shipped.devices) / interval.duration().as_secs_f64();
-    let rate_max = bench.args.rate_max.map_or(shipped_rate, f64::from);
+    let built_in_shape = Shape::find("shadow-burst")?;
+    let interval = built_in_shape
+        .burst
+        .context("shadow-burst has no [burst]")?
+        .every;
+    let built_in_rate = f64::from(built_in_shape.devices) / interval.duration().as_secs_f64();
+    let rate_max = bench.args.rate_max.map_or(built_in_rate, f64::from);
 
     let mut shape = bench.args.shape("shadow-burst")?;
     shape.connecting_max = Some(CONNECTING_MAX);
@@ -52,16 +55,16 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
 
     // The second with index n ends between n and n + 1 seconds into the measurement.
     let seconds = rates::stage(&seconds, Stage::Measuring);
-    let before = rates::window(seconds, 1, STEP_SECONDS - 1);
-    let steady = rates::window(seconds, end - burst_secs / 2 - 1, end - 1);
-    let after = rates::window(seconds, end + STEP_SECONDS, u32::MAX);
+    let before_burst = rates::window(seconds, 1, STEP_SECONDS - 1);
+    let steady_window = rates::window(seconds, end - burst_secs / 2 - 1, end - 1);
+    let after_burst = rates::window(seconds, end + STEP_SECONDS, u32::MAX);
     let lost = report.count(Count::ConnectionsLost);
 
     bench.findings.extend([
         Finding::with_target("disconnects", "0", lost.to_string(), lost == 0),
         rates::goal(
             "updates accepted in the burst",
-            rates::rate(steady, Count::UpdatesAccepted),
+            rates::rate(steady_window, Count::UpdatesAccepted),
             ACCEPTED_PERCENT,
             capacity.rate,
         ),
@@ -70,11 +73,11 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
             format!(
                 "{:.0}/s scheduled, {:.0}/s sent, {:.0}/s rejected",
                 capacity.rate * BURST_FACTOR,
-                rates::rate(steady, Count::Sent),
-                rates::rate(steady, Count::UpdatesRejected)
+                rates::rate(steady_window, Count::Sent),
+                rates::rate(steady_window, Count::UpdatesRejected)
             ),
         ),
-        recovery(before, after, capacity.rate * BASE_FACTOR),
+        recovery(before_burst, after_burst, capacity.rate * BASE_FACTOR),
     ]);
     bench.record(report);
     Ok(())

@@ -152,11 +152,11 @@ impl Changes {
 
         match self.updates_per_hour {
             Some(rate) if rate > 0.0 => {
-                let every = Span::from_duration(Duration::try_from_secs_f64(HOUR / rate)?);
+                let interval = Span::from_duration(Duration::try_from_secs_f64(HOUR / rate)?);
                 shape
                     .shadow
                     .get_or_insert_with(ShadowUpdates::default)
-                    .every = every;
+                    .every = interval;
             },
             Some(_) => shape.shadow = None,
             None => {},

@@ -30,10 +30,10 @@ pub(crate) struct Causes {
 
 impl Causes {
     /// Returns the increase since an earlier state of the same run.
-    pub(crate) fn since(&self, earlier: &Self) -> Self {
-        let increase = |later: &Option<Counters>, earlier: &Option<Counters>| {
-            let mut counters = later.clone()?;
-            for (cause, count) in earlier.iter().flatten() {
+    pub(crate) fn since(&self, previous: &Self) -> Self {
+        let increase = |current: &Option<Counters>, previous: &Option<Counters>| {
+            let mut counters = current.clone()?;
+            for (cause, count) in previous.iter().flatten() {
                 *counters.get_mut(cause)? -= count;
             }
             counters.retain(|_, count| *count > 0);
@@ -41,8 +41,8 @@ impl Causes {
         };
 
         Self {
-            closed: increase(&self.closed, &earlier.closed),
-            refused: increase(&self.refused, &earlier.refused),
+            closed: increase(&self.closed, &previous.closed),
+            refused: increase(&self.refused, &previous.refused),
             incomplete: BTreeMap::new(),
         }
     }
@@ -154,11 +154,11 @@ impl Scraper {
     }
 
     /// Scrapes at a moment at which a failure loses counts.
-    async fn scrape_required(&mut self, moment: &str) {
+    async fn scrape_required(&mut self, phase_label: &str) {
         for (node, error) in self.scrape().await {
             self.causes
                 .incomplete
-                .insert(node, format!("no metrics {moment}: {error}"));
+                .insert(node, format!("no metrics {phase_label}: {error}"));
         }
     }
 

@@ -37,7 +37,7 @@ struct Plane {
 
 /// Draws time series, with a marker at the start of each stage.
 pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &str)]) -> String {
-    let plane = Plane::around(lines, scale, end);
+    let plane = Plane::fit_to_lines(lines, scale, end);
     let mut svg = format!(r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img">"#);
     svg += &plane.axes();
 
@@ -80,7 +80,7 @@ pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &
 }
 
 impl Plane {
-    fn around(lines: &[Line<'_>], scale: Scale, end: f64) -> Self {
+    fn fit_to_lines(lines: &[Line<'_>], scale: Scale, end: f64) -> Self {
         let values = || {
             let points = lines.iter().flat_map(|line| &line.points);
             points.map(|(_, value)| *value)

@@ -23,13 +23,13 @@ impl Finding {
         title: impl Into<String>,
         target: impl Into<String>,
         actual: impl Into<String>,
-        passed: bool,
+        has_passed: bool,
     ) -> Self {
         Self {
             what: title.into(),
             promised: target.into(),
             came: actual.into(),
-            kept: Some(passed),
+            kept: Some(has_passed),
         }
     }
 

@@ -205,16 +205,18 @@ impl Report {
                 "a checking client lost its connection: what it missed counts as lost".to_owned(),
             );
         }
-        let behind = count(Count::LeftBehind);
-        if behind > 0 {
+        let outdated_devices = count(Count::LeftBehind);
+        if outdated_devices > 0 {
             return Some(format!(
-                "{behind} devices had not followed the change at the end"
+                "{outdated_devices} devices had not followed the change at the end"
             ));
         }
 
-        let online = count(Count::StillOnline);
-        if online > 0 {
-            return Some(format!("{online} silent devices were not declared offline"));
+        let still_online = count(Count::StillOnline);
+        if still_online > 0 {
+            return Some(format!(
+                "{still_online} silent devices were not declared offline"
+            ));
         }
         let lost = count(Count::Lost);
         (lost > 0).then(|| format!("{lost} messages were acknowledged and not delivered"))

@@ -16,7 +16,7 @@ pub(super) struct Totals {
     workers: Vec<Worker>,
     /// Longest lag of any worker.
     pub(super) lag: Duration,
-    all: BTreeMap<Latency, Histogram<u64>>,
+    cumulative: BTreeMap<Latency, Histogram<u64>>,
     /// Since the last call of [`Self::recent_latencies`].
     recent: BTreeMap<Latency, Histogram<u64>>,
     /// Since the last call of [`Self::phase_latencies`].
@@ -49,7 +49,7 @@ impl Totals {
         Self {
             workers: vec![Worker::default(); workers as usize],
             lag: Duration::ZERO,
-            all: BTreeMap::new(),
+            cumulative: BTreeMap::new(),
             recent: BTreeMap::new(),
             phase: BTreeMap::new(),
         }
@@ -59,7 +59,7 @@ impl Totals {
     pub(super) fn add(&mut self, worker: usize, sample: Sample) {
         self.lag = self.lag.max(Duration::from_micros(sample.lag));
         for (latency, values) in sample.latencies {
-            for histograms in [&mut self.all, &mut self.recent, &mut self.phase] {
+            for histograms in [&mut self.cumulative, &mut self.recent, &mut self.phase] {
                 let histogram = histograms.entry(latency).or_insert_with(histogram);
                 for (value, count) in &values {
                     histogram.saturating_record_n(*value, *count);
@@ -125,13 +125,13 @@ impl Totals {
 
     /// Forgets the heartbeat latencies and send delays from the time when devices were still connecting.
     pub(super) fn begin(&mut self) {
-        self.all.remove(&Latency::Ping);
-        self.all.remove(&Latency::Send);
+        self.cumulative.remove(&Latency::Ping);
+        self.cumulative.remove(&Latency::Send);
     }
 
     /// Latencies since the beginning.
     pub(super) fn latencies(&self) -> BTreeMap<Latency, Percentiles> {
-        spreads(&self.all)
+        percentiles_by_latency(&self.cumulative)
     }
 
     /// Returns and resets the latencies since the last call.
@@ -156,7 +156,7 @@ fn sum<'a, T: Clone + Ord + 'a>(
 }
 
 fn take(histograms: &mut BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Percentiles> {
-    let percentiles = spreads(histograms);
+    let percentiles = percentiles_by_latency(histograms);
     histograms.values_mut().for_each(Histogram::reset);
     percentiles
 }
@@ -166,7 +166,9 @@ fn histogram() -> Histogram<u64> {
         .expect("the bounds are constants that hdrhistogram accepts")
 }
 
-fn spreads(histograms: &BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Percentiles> {
+fn percentiles_by_latency(
+    histograms: &BTreeMap<Latency, Histogram<u64>>,
+) -> BTreeMap<Latency, Percentiles> {
     let measured = histograms
         .iter()
         .filter(|(_, histogram)| !histogram.is_empty());

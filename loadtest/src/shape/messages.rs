@@ -188,8 +188,8 @@ impl Broadcast {
     }
 }
 
-fn check_messages(every: Span, bytes: usize, qos: u8, topic: &str) -> Result<()> {
-    ensure!(every > Span::default(), "every must be above 0");
+fn check_messages(interval: Span, bytes: usize, qos: u8, topic: &str) -> Result<()> {
+    ensure!(interval > Span::default(), "every must be above 0");
     ensure!(
         (STAMP_BYTES..=PAYLOAD_MAX).contains(&bytes),
         "bytes: from {STAMP_BYTES}, which hold the number and the time, to {PAYLOAD_MAX}"

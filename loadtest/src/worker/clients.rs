@@ -323,7 +323,7 @@ impl Clients {
             ..
         } = self.client_mut(client);
         let result = match phase {
-            Phase::Ready => self.act(client, now),
+            Phase::Ready => self.run_due_actions(client, now),
             Phase::Silent => Ok(()),
             _ if now < deadline => Ok(()),
             Phase::Disconnected if !was_ready && !self.limiter.is_open() => {
@@ -409,7 +409,7 @@ impl Clients {
     }
 
     /// Sends a due heartbeat, then runs activities until none is due or the client cannot send.
-    fn act(&mut self, client: u32, now: Micros) -> Result<()> {
+    fn run_due_actions(&mut self, client: u32, now: Micros) -> Result<()> {
         if now >= self.client_mut(client).ping_due {
             self.ping(client, now)?;
         }

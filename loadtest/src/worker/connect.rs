@@ -67,7 +67,7 @@ impl Clients {
         state.waiting_since = self.lag.active_time(now);
         state.deadline = now + timeout;
         if !state.was_ready {
-            self.limiter.began();
+            self.limiter.record_connect_start();
         }
         Ok(())
     }
@@ -296,7 +296,7 @@ fn choose_server(nth: u32, failures: u32, servers: usize) -> usize {
 }
 
 /// Describes a CONNACK return code.
-pub(super) const fn refusal(code: u8) -> &'static str {
+pub(super) const fn connack_error_text(code: u8) -> &'static str {
     match code {
         1 => "unacceptable protocol version",
         2 => "client id rejected",

@@ -56,7 +56,7 @@ impl ConnectLimiter {
         self.waiting.clear();
     }
 
-    pub(super) const fn began(&mut self) {
+    pub(super) const fn record_connect_start(&mut self) {
         self.in_flight += 1;
     }
 
@@ -96,7 +96,7 @@ mod tests {
         let (mut now, mut dialed) = (SECOND, VecDeque::new());
         for _ in 0..20_000 {
             while pace.is_open() {
-                pace.began();
+                pace.record_connect_start();
                 dialed.push_back(now);
             }
             now += SECOND / capacity;
@@ -120,7 +120,7 @@ mod tests {
         let mut pace = ConnectLimiter::new(None);
         for _ in 0..1000 {
             assert!(pace.is_open());
-            pace.began();
+            pace.record_connect_start();
         }
     }
 }

@@ -37,12 +37,12 @@ pub(super) struct Desired {
     app: u32,
     /// Scheduled time of the change.
     change_at: Micros,
-    finish: Micros,
+    finish_at: Micros,
     /// Number of devices that the app has processed.
     processed: u32,
     /// Marks the devices that must apply the change. `followed` marks those that have.
-    targeted: Vec<bool>,
-    followed: Vec<bool>,
+    is_targeted: Vec<bool>,
+    has_applied: Vec<bool>,
     topic: String,
     payload: String,
 }
@@ -56,18 +56,18 @@ impl Desired {
             stream: stream(assignment.worker, index),
             app: assignment.devices(),
             change_at: NEVER,
-            finish: NEVER,
+            finish_at: NEVER,
             processed: 0,
-            targeted: (0..assignment.devices())
+            is_targeted: (0..assignment.devices())
                 .map(|device| assignment.is_changed(device))
                 .collect(),
-            followed: vec![false; assignment.devices() as usize],
+            has_applied: vec![false; assignment.devices() as usize],
             topic: String::new(),
             payload: String::new(),
         }
     }
 
-    const fn promise(&self) -> PendingAck {
+    const fn pending_ack(&self) -> PendingAck {
         PendingAck {
             activity: self.index,
             number: 0,
@@ -91,7 +91,7 @@ impl Desired {
         .expect("writing to a String cannot fail");
 
         context.names.fill(SHADOW, device, &mut self.topic);
-        context.publish(&self.topic, 1, self.payload.as_bytes(), self.promise());
+        context.publish(&self.topic, 1, self.payload.as_bytes(), self.pending_ack());
     }
 
     fn publish_stamp(&mut self, device: u32, topic: &str, context: &mut ClientContext<'_>) {
@@ -105,14 +105,14 @@ impl Desired {
         };
         stamp.write(&mut payload);
         context.names.fill(topic, device, &mut self.topic);
-        context.publish(&self.topic, 1, &payload, self.promise());
+        context.publish(&self.topic, 1, &payload, self.pending_ack());
     }
 
     fn mark_applied(&mut self, device: u32, context: &mut ClientContext<'_>) {
-        let Some(followed) = self.followed.get_mut(device as usize) else {
+        let Some(has_applied) = self.has_applied.get_mut(device as usize) else {
             return;
         };
-        if std::mem::replace(followed, true) {
+        if std::mem::replace(has_applied, true) {
             context.stats.count(Count::Doubled);
         } else {
             context.stats.count(Count::Followed);
@@ -169,8 +169,8 @@ impl Desired {
 
 impl Activity for Desired {
     fn begin(&mut self, at: Micros, _assignment: &Assignment) {
-        for (targeted, followed) in self.targeted.iter().zip(&mut self.followed) {
-            *followed = !targeted;
+        for (is_targeted, has_applied) in self.is_targeted.iter().zip(&mut self.has_applied) {
+            *has_applied = !is_targeted;
         }
         self.change_at = (at + self.settings.after.micros()).next_multiple_of(TICK);
     }
@@ -182,7 +182,7 @@ impl Activity for Desired {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.finish = at;
+        self.finish_at = at;
     }
 
     fn needs_checker(&self) -> bool {
@@ -191,7 +191,7 @@ impl Activity for Desired {
 
     fn due(&self, client: u32) -> Micros {
         let has_remaining = client == self.app && self.processed < self.app;
-        if has_remaining && self.change_at < self.finish {
+        if has_remaining && self.change_at < self.finish_at {
             self.change_at
         } else {
             NEVER
@@ -201,7 +201,7 @@ impl Activity for Desired {
     fn act(&mut self, context: &mut ClientContext<'_>) {
         let device = self.processed;
         self.processed += 1;
-        if self.followed[device as usize] {
+        if self.has_applied[device as usize] {
             return;
         }
         match self.settings.via {
@@ -212,7 +212,7 @@ impl Activity for Desired {
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
         let mut filter = String::new();
-        if self.targeted.get(client as usize) == Some(&false) {
+        if self.is_targeted.get(client as usize) == Some(&false) {
             return;
         }
 
@@ -242,13 +242,13 @@ impl Activity for Desired {
     fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {}
 
     fn is_drained(&self) -> bool {
-        self.change_at >= self.finish || self.followed.iter().all(|followed| *followed)
+        self.change_at >= self.finish_at || self.has_applied.iter().all(|has_applied| *has_applied)
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
-        if self.change_at < self.finish {
-            let behind = self.followed.iter().filter(|followed| !**followed);
-            stats.add(Count::LeftBehind, behind.count() as u64);
+        if self.change_at < self.finish_at {
+            let outdated_devices = self.has_applied.iter().filter(|has_applied| !**has_applied);
+            stats.add(Count::LeftBehind, outdated_devices.count() as u64);
         }
     }
 }

@@ -7,7 +7,7 @@ use super::{
     activity::{Activity, ClientContext, Leave},
     clients::{Clients, Phase},
     clock::{Micros, NEVER, now},
-    connect::refusal,
+    connect::connack_error_text,
     http,
     packet::{self, Packet},
     pending::PendingAck,
@@ -83,7 +83,7 @@ impl Clients {
     fn on_packet(&mut self, client: u32, packet: &Packet<'_>, now: Micros) -> Result<()> {
         match packet {
             Packet::ConnAck(0) => self.on_connack(client, now),
-            Packet::ConnAck(code) => bail!("connection refused: {}", refusal(*code)),
+            Packet::ConnAck(code) => bail!("connection refused: {}", connack_error_text(*code)),
             Packet::SubAck(codes) if codes.contains(&0x80) => bail!("subscription refused"),
             Packet::SubAck(_) => self.ready(client, now),
             Packet::PingResp => {

@@ -36,16 +36,16 @@ impl Sequence {
     /// Records and classifies a message.
     pub(super) fn observe(&mut self, number: u32) -> Arrival {
         if number > self.highest {
-            let ahead = number - self.highest;
-            self.window = self.window.checked_shl(ahead).unwrap_or(0) | 1;
+            let distance_ahead = number - self.highest;
+            self.window = self.window.checked_shl(distance_ahead).unwrap_or(0) | 1;
             self.highest = number;
             self.distinct += 1;
             return Arrival::Next;
         }
 
-        let behind = self.highest - number;
-        let was_seen = if behind < WINDOW {
-            let bit = 1 << behind;
+        let distance_behind = self.highest - number;
+        let was_seen = if distance_behind < WINDOW {
+            let bit = 1 << distance_behind;
             let was_set = self.window & bit != 0;
             self.window |= bit;
             was_set

@@ -18,7 +18,7 @@ const BACKLOG_BATCH: usize = 512;
 impl Clients {
     /// Processes due timers. Returns `true` if a backlog remains.
     pub(super) fn run_timers(&mut self, now: Micros) -> bool {
-        let until = now.min(self.wheel.done() + CATCH_UP_MAX);
+        let until = now.min(self.wheel.processed_until() + CATCH_UP_MAX);
         let mut clients = std::mem::take(&mut self.due_indexes);
         self.wheel.advance(until, &mut clients);
         for client in clients.drain(..) {

@@ -67,7 +67,7 @@ impl Wheel {
     }
 
     /// Returns the time up to which the wheel has advanced.
-    pub(super) const fn done(&self) -> Micros {
+    pub(super) const fn processed_until(&self) -> Micros {
         self.last_tick * TICK
     }
 

@@ -59,8 +59,8 @@ pub struct Escaper {
 
 impl Escaper {
     /// The escaped text that this piece completes.
-    pub fn push(&mut self, piece: &[u8]) -> String {
-        self.pending.extend_from_slice(piece);
+    pub fn push(&mut self, bytes: &[u8]) -> String {
+        self.pending.extend_from_slice(bytes);
         let last = self.pending.utf8_chunks().last();
         let incomplete_len = last.map_or(0, |chunk| chunk.invalid().len());
         let pending_len = incomplete_len.max(self.pending.ends_with(b"\r").into());

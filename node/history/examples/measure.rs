@@ -217,15 +217,15 @@ fn baseline(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
             let mut insert =
                 transaction.prepare("INSERT INTO reports VALUES (?, ?, ?, ?, ?, ?, ?)")?;
             for report in reports {
-                let [one, two, three, four, five] = <[f64; 5]>::try_from(report.readings.values())?;
+                let values = <[f64; 5]>::try_from(report.readings.values())?;
                 insert.execute(params![
                     report.device,
                     report.at.millis().cast_signed(),
-                    one,
-                    two,
-                    three,
-                    four,
-                    five
+                    values[0],
+                    values[1],
+                    values[2],
+                    values[3],
+                    values[4]
                 ])?;
             }
             drop(insert);

@@ -180,13 +180,13 @@ impl Folder {
 
 /// Lists the entries of a directory whose names are numbers, in ascending order.
 pub(crate) fn numbered_entries(directory: &Path) -> io::Result<Vec<u64>> {
-    let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
+    let not_found_kinds = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
     let entries = match fs::read_dir(directory) {
-        Err(error) if absent.contains(&error.kind()) => return Ok(Vec::new()),
+        Err(error) if not_found_kinds.contains(&error.kind()) => return Ok(Vec::new()),
         entries => entries?.collect::<Result<Vec<_>, _>>()?,
     };
-    let number = |entry: &fs::DirEntry| entry.file_name().to_str()?.parse().ok();
-    let mut numbers: Vec<_> = entries.iter().filter_map(number).collect();
+    let parse_number = |entry: &fs::DirEntry| entry.file_name().to_str()?.parse().ok();
+    let mut numbers: Vec<_> = entries.iter().filter_map(parse_number).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }

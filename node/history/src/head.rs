@@ -29,13 +29,13 @@ impl Buffer {
     /// Appends a record and returns the growth in bytes.
     fn push(&mut self, layout: &Arc<str>, record: Record<'_>) -> usize {
         let mut added_bytes = 0;
-        let mut latest = self
+        let mut recent_layouts = self
             .layouts
             .iter()
             .enumerate()
             .rev()
             .take(LAYOUT_SEARCH_DEPTH);
-        let existing = latest.find(|(_, existing)| Arc::ptr_eq(existing, layout));
+        let existing = recent_layouts.find(|(_, existing)| Arc::ptr_eq(existing, layout));
         let number = existing.map_or(self.layouts.len(), |(number, _)| number);
         if number == self.layouts.len() {
             // Charge the layout's size to its first buffer. The other two references are the intern
@@ -48,12 +48,16 @@ impl Buffer {
         }
 
         let capacity = self.records.capacity();
-        let needed = record.body.len() + 16;
-        if capacity - self.records.len() < needed {
+        let record_bytes = record.body.len() + 16;
+        if capacity - self.records.len() < record_bytes {
             // Doubling would leave a quarter of all memory unused. The first record often stays
             // alone, such as the connect of an idle device.
-            let reserve = if capacity == 0 { needed } else { needed * 3 };
-            self.records.reserve_exact(reserve.max(capacity / 3));
+            let reserve_bytes = if capacity == 0 {
+                record_bytes
+            } else {
+                record_bytes * 3
+            };
+            self.records.reserve_exact(reserve_bytes.max(capacity / 3));
         }
 
         let record = Record {

@@ -34,9 +34,9 @@ pub type Manifest = BTreeMap<String, (u64, SystemTime)>;
 pub struct Inherited {
     config: Config,
     environment: Arc<PausableClock>,
-    open: Mutex<BTreeMap<u64, Arc<History>>>,
+    open_stores: Mutex<BTreeMap<u64, Arc<History>>>,
     /// Held while the temporary file of a snapshot has a name.
-    pub(crate) snapshotting: Mutex<()>,
+    pub(crate) snapshot_lock: Mutex<()>,
 }
 
 struct PausableClock {
@@ -66,8 +66,8 @@ impl Inherited {
         Self {
             config,
             environment: Arc::new(PausableClock { inner, paused_at }),
-            open: Mutex::default(),
-            snapshotting: Mutex::default(),
+            open_stores: Mutex::default(),
+            snapshot_lock: Mutex::default(),
         }
     }
 
@@ -95,24 +95,24 @@ impl Inherited {
 
     /// Starts the store of a complete copy, unless it is running. `None` if it has no files.
     pub fn open(&self, origin: u64) -> io::Result<Option<Arc<History>>> {
-        let mut open = self.open.lock();
+        let mut open_stores = self.open_stores.lock();
         let folder = self.root(Some(origin));
-        if !open.contains_key(&origin) && folder.try_exists()? {
+        if !open_stores.contains_key(&origin) && folder.try_exists()? {
             let config = Config {
                 folder,
                 ..self.config.clone()
             };
-            open.insert(
+            open_stores.insert(
                 origin,
                 Arc::new(History::start(config, self.environment())?),
             );
         }
-        Ok(open.get(&origin).cloned())
+        Ok(open_stores.get(&origin).cloned())
     }
 
     pub fn delete(&self, origin: u64) -> io::Result<()> {
-        let mut open = self.open.lock();
-        if let Some(store) = open.remove(&origin) {
+        let mut open_stores = self.open_stores.lock();
+        if let Some(store) = open_stores.remove(&origin) {
             store.stop();
         }
         fs::remove_dir_all(self.root(Some(origin)))
@@ -157,8 +157,8 @@ impl Inherited {
 
     /// Writes a part of a copy. Offset 0 starts the file again.
     pub fn write(&self, origin: u64, path: &str, offset: u64, chunk: &[u8]) -> io::Result<()> {
-        let open = self.open.lock();
-        ensure_closed(&open, origin)?;
+        let open_stores = self.open_stores.lock();
+        ensure_closed(&open_stores, origin)?;
         let (folder, path) = self.locate(Some(origin), path)?;
         let file = if offset == 0 {
             folder.create(&path)?
@@ -173,8 +173,8 @@ impl Inherited {
     /// Makes a copy durable. Fails unless it has all `files` with these sizes, and deletes any other
     /// file that an earlier attempt left.
     pub fn seal(&self, origin: u64, files: &BTreeMap<String, u64>) -> io::Result<()> {
-        let open = self.open.lock();
-        ensure_closed(&open, origin)?;
+        let open_stores = self.open_stores.lock();
+        ensure_closed(&open_stores, origin)?;
         let actual = self.manifest(Some(origin))?;
         for path in actual.keys().filter(|path| !files.contains_key(*path)) {
             fs::remove_file(self.locate(Some(origin), path)?.1)?;
@@ -212,8 +212,8 @@ impl Inherited {
     }
 }
 
-fn ensure_closed(open: &BTreeMap<u64, Arc<History>>, origin: u64) -> io::Result<()> {
-    if open.contains_key(&origin) {
+fn ensure_closed(open_stores: &BTreeMap<u64, Arc<History>>, origin: u64) -> io::Result<()> {
+    if open_stores.contains_key(&origin) {
         return Err(io::Error::other(format!(
             "the history of node {origin} is already in use"
         )));

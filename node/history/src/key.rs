@@ -110,7 +110,7 @@ impl KeyRange {
     }
 
     /// Splits the range in half. Returns `None` for a single key.
-    pub fn halves(self) -> Option<[Self; 2]> {
+    pub fn split_in_half(self) -> Option<[Self; 2]> {
         let last = self.first.midpoint(self.last);
         let first = last.checked_add(1).filter(|_| self.first < self.last)?;
         Some([Self { last, ..self }, Self { first, ..self }])

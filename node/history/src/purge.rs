@@ -361,18 +361,19 @@ fn erase_row(
         Part::Samples => chunk::erase(row.body, dictionary, cutoff)?,
         Part::Hourly => hourly::erase(row.body, dictionary, cutoff)?,
         Part::Changes | Part::Events => {
-            let kept = Record::decode_all(row.body).filter(|record| record.received >= cutoff);
-            Record::encode_all(&kept.collect::<Vec<_>>())
+            let retained_records =
+                Record::decode_all(row.body).filter(|record| record.received >= cutoff);
+            Record::encode_all(&retained_records.collect::<Vec<_>>())
         },
     };
     (!body.is_empty()).then(|| Row { body: &body, ..row }.encode())
 }
 
 fn describe(path: &Path, error: &FileError) -> io::Error {
-    let advice = if error.is_corruption() {
+    let hint = if error.is_corruption() {
         ": repair or delete the file"
     } else {
         ""
     };
-    io::Error::other(format!("{}: {error}{advice}", path.display()))
+    io::Error::other(format!("{}: {error}{hint}", path.display()))
 }

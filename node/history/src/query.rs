@@ -287,15 +287,16 @@ impl QueryResult {
     }
 
     pub fn has_sample(&self, sample: &Sample) -> bool {
-        let key = |one: &Sample| (one.position.device, one.position.at);
+        let sort_key = |sample: &Sample| (sample.position.device, sample.position.at);
         let first = self
             .samples
-            .partition_point(|known| key(known) < key(sample));
-        let later = self.samples.iter().skip(first);
-        later
-            .take_while(|known| key(known) == key(sample))
-            .any(|known| {
-                known.metric == sample.metric && known.value.to_bits() == sample.value.to_bits()
+            .partition_point(|existing| sort_key(existing) < sort_key(sample));
+        let candidates = self.samples.iter().skip(first);
+        candidates
+            .take_while(|existing| sort_key(existing) == sort_key(sample))
+            .any(|existing| {
+                existing.metric == sample.metric
+                    && existing.value.to_bits() == sample.value.to_bits()
             })
     }
 
@@ -319,10 +320,13 @@ impl QueryResult {
         self.samples.sort_by_key(|sample| sample.position);
         let limit = (limit as usize).max(1);
         if let Some([last, _, ..]) = self.samples.get(limit - 1..) {
-            self.cut = Some(self.cut.map_or(last.position, |cut| cut.min(last.position)));
+            self.cut = Some(
+                self.cut
+                    .map_or(last.position, |cutoff| cutoff.min(last.position)),
+            );
         }
-        if let Some(cut) = self.cut {
-            self.samples.retain(|sample| sample.position <= cut);
+        if let Some(cutoff) = self.cut {
+            self.samples.retain(|sample| sample.position <= cutoff);
         }
     }
 

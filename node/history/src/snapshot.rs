@@ -72,7 +72,7 @@ impl Inherited {
     }
 
     fn copy_database(&self, path: &FilePath, root: &Path) -> Result<File, FileError> {
-        let _guard = self.snapshotting.lock();
+        let _guard = self.snapshot_lock.lock();
         let source = path.resolve(root);
         let target = self.root(None).join("snapshot.tmp");
         files::remove(&target)?;
@@ -81,10 +81,10 @@ impl Inherited {
         let partition = Partition::read(&source)?;
         let partition = partition.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         path.folder(root).create(&target)?;
-        let copy = partition
+        let result = partition
             .copy_to(&target)
             .and_then(|()| Ok(File::open(&target)?));
         files::remove(&target)?;
-        copy
+        result
     }
 }

@@ -101,13 +101,16 @@ impl Holder {
 impl Slots {
     pub(crate) fn new(limits: &Limits) -> Self {
         let total = DOWNLOADS_MAX.min(limits.connections_max.div_ceil(2));
-        let half = total.div_ceil(2);
-        let device_quota = limits.quotas.downloads.min(half);
+        let address_quota = total.div_ceil(2);
+        let device_quota = limits.quotas.downloads.min(address_quota);
         Self {
             permits: Arc::new(Semaphore::new(total)),
             devices: Shares::new(Quota::Downloads, device_quota),
-            shared_urls: Shares::new(Quota::Downloads, half.min(device_quota * SHARED_URL_FACTOR)),
-            addresses: Shares::new(Quota::Downloads, half),
+            shared_urls: Shares::new(
+                Quota::Downloads,
+                address_quota.min(device_quota * SHARED_URL_FACTOR),
+            ),
+            addresses: Shares::new(Quota::Downloads, address_quota),
             active: Mutex::default(),
             device_quota,
             stall_timeout: limits.write_timeout,

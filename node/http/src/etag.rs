@@ -118,20 +118,20 @@ fn version_of(
     tag: &str,
     comparison: Comparison,
 ) -> Result<Option<u64>, Problem> {
-    let (weak, opaque) = match tag.strip_prefix("W/") {
+    let (is_weak, opaque_tag) = match tag.strip_prefix("W/") {
         Some(rest) => (true, rest),
         None => (false, tag),
     };
-    let inner = opaque
+    let unquoted = opaque_tag
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'))
-        .filter(|inner| !inner.contains('"'))
+        .filter(|unquoted| !unquoted.contains('"'))
         .ok_or_else(|| Problem::header(name.as_str()))?;
 
-    if weak && comparison == Comparison::Strong {
+    if is_weak && comparison == Comparison::Strong {
         return Ok(None);
     }
-    Ok(inner.parse().ok())
+    Ok(unquoted.parse().ok())
 }
 
 #[cfg(test)]

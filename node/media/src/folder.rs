@@ -122,8 +122,8 @@ impl Folder {
     }
 
     pub(crate) fn hours(&self) -> io::Result<Vec<u64>> {
-        let all = entries(&self.0.join("files"))?.into_iter();
-        let hours = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let dir_entries = entries(&self.0.join("files"))?.into_iter();
+        let hours = dir_entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         Ok(hours.collect())
     }
 

@@ -143,7 +143,7 @@ impl Media {
     }
 
     /// Returns the storage location for new files.
-    pub fn place(&self) -> MediaLocation {
+    pub fn storage_location(&self) -> MediaLocation {
         let bucket = self.0.client.as_ref();
         bucket.map_or(MediaLocation::Node(self.0.node_id), |_| {
             MediaLocation::Bucket
@@ -186,7 +186,7 @@ impl Media {
         let pending = PendingFile {
             file: MediaFile {
                 id,
-                place: self.place(),
+                place: self.storage_location(),
             },
             shard: ShardId::for_key(device.as_str(), self.0.shards),
         };

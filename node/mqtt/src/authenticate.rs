@@ -229,7 +229,7 @@ pub enum AuthError {
 impl AuthError {
     /// Wraps the error in [`Self::Explained`].
     #[must_use]
-    pub fn because(self, cause: impl Into<Box<str>>) -> Self {
+    pub fn with_cause(self, cause: impl Into<Box<str>>) -> Self {
         Self::Explained {
             error: Box::new(self),
             cause: cause.into(),

@@ -81,19 +81,19 @@ impl<G: Admission> ServerContext<G> {
     /// Counts and logs a rejected connection. Logging is rate limited.
     pub(crate) fn record_refusal(
         &self,
-        refusal: Refusal,
+        reason: Refusal,
         address: IpAddr,
         detail: &dyn fmt::Display,
     ) {
-        self.counters.refused(refusal);
-        if let Some(cause) = refusal.overload() {
+        self.counters.refused(reason);
+        if let Some(cause) = reason.overload() {
             self.admission.record_overload(cause, 1);
         }
-        if refusal == Refusal::Abandoned {
+        if reason == Refusal::Abandoned {
             return; // Load balancer health checks look like this.
         }
 
-        let cause = refusal.label();
+        let cause = reason.label();
         let detail = detail.to_string();
         if let Some(suppressed) = self.log.allow((cause, address, &detail), self.now()) {
             tracing::info!(cause, %address, detail, more = suppressed, "connection refused");

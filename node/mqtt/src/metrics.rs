@@ -71,9 +71,9 @@ pub fn describe() {
 
 /// Handles of all connection metrics.
 pub struct Counters {
-    opening: [Gauge; 4],
-    open: [Gauge; 4],
-    opened: [Counter; 4],
+    opening_connections: [Gauge; 4],
+    open_connections: [Gauge; 4],
+    opened_total: [Counter; 4],
     closed: Vec<Counter>,
     refused: Vec<Counter>,
     malformed: Vec<Counter>,
@@ -97,9 +97,9 @@ impl Counters {
             |name: &'static str| PacketKind::ALL.map(|kind| counter!(name, "type" => kind.label()));
 
         Self {
-            opening: state("opening"),
-            open: state("open"),
-            opened: Transport::ALL
+            opening_connections: state("opening"),
+            open_connections: state("open"),
+            opened_total: Transport::ALL
                 .map(|transport| counter!(OPENED, "transport" => transport.label())),
             closed: by_cause(CLOSED, CloseCause::ALL.iter().map(|cause| cause.label())),
             refused: by_cause(REFUSED, Refusal::ALL.iter().map(|cause| cause.label())),
@@ -127,8 +127,8 @@ impl Counters {
         count(&self.closed, cause as usize);
     }
 
-    pub(crate) fn refused(&self, refusal: Refusal) {
-        count(&self.refused, refusal as usize);
+    pub(crate) fn refused(&self, reason: Refusal) {
+        count(&self.refused, reason as usize);
     }
 
     pub(crate) fn malformed(&self, cause: MalformedCause) {
@@ -136,12 +136,16 @@ impl Counters {
     }
 
     pub(crate) fn opened(&self, transport: Transport) {
-        count(&self.opened, transport as usize);
+        count(&self.opened_total, transport as usize);
     }
 
     /// The gauge of connections of this transport that are opening, or open.
     pub(crate) fn connections(&self, transport: Transport, is_open: bool) -> Option<&Gauge> {
-        let gauges = if is_open { &self.open } else { &self.opening };
+        let gauges = if is_open {
+            &self.open_connections
+        } else {
+            &self.opening_connections
+        };
         gauges.get(transport as usize)
     }
 }

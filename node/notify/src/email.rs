@@ -74,14 +74,14 @@ pub(crate) async fn send(
     let details = failures
         .iter()
         .map(|(to, error)| format!("{to}: {}", error.detail));
-    let reached = total.saturating_sub(failures.len());
+    let delivered_count = total.saturating_sub(failures.len());
     Err(DeliveryError {
         detail: format!(
-            "the message reached {reached} of {total} recipients; {}",
+            "the message reached {delivered_count} of {total} recipients; {}",
             details.collect::<Vec<_>>().join("; ")
         ),
         // A retry would send duplicates to the accepted recipients.
-        is_permanent: reached > 0 || failures.iter().all(|(_, error)| error.is_permanent),
+        is_permanent: delivered_count > 0 || failures.iter().all(|(_, error)| error.is_permanent),
         retry_after: None,
     })
 }
@@ -175,7 +175,7 @@ fn mail(
         mail = mail.to(to);
     }
 
-    let mail = mail.body(text.plain() + "\n");
+    let mail = mail.body(text.plain_text() + "\n");
     mail.map_err(|error| DeliveryError::permanent(error.to_string()))
 }
 

@@ -14,7 +14,8 @@ const ERROR_CODE_BYTES_MAX: usize = 64;
 pub(crate) async fn send(endpoint: &Endpoint, text: &MessageText) -> Result<(), DeliveryError> {
     // Slack cannot escape `*`, `_` and `~`, so markup is disabled. Escaping stops `<!channel>` from
     // notifying the channel. Slack links URLs automatically.
-    let body = json!({ "text": escaped(&text.plain()), "mrkdwn": false, "unfurl_links": false });
+    let body =
+        json!({ "text": escaped(&text.plain_text()), "mrkdwn": false, "unfurl_links": false });
     let response = http::post(endpoint, "", &[], body.to_string()).await?;
     let error_code = str::from_utf8(&response.body).ok().filter(|error_code| {
         let is_code = error_code

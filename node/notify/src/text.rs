@@ -72,7 +72,7 @@ impl MessageText {
     }
 
     /// Renders the message without markup.
-    pub(crate) fn plain(&self) -> String {
+    pub(crate) fn plain_text(&self) -> String {
         self.joined(|paragraph| {
             let links = paragraph
                 .links

@@ -61,19 +61,21 @@ pub fn check_credentials(
 }
 
 fn check_password(name: &Name, spec: &JsonObject) -> Result<(), ChangeError> {
-    let plain = match spec.get("password") {
+    let password_text = match spec.get("password") {
         None | Some(Json::Null) => return Ok(()),
-        Some(Json::Text(plain)) if plain.as_ref() == REDACTED_SECRET => return Ok(()),
-        Some(Json::Text(plain)) => plain.as_ref(),
+        Some(Json::Text(password_text)) if password_text.as_ref() == REDACTED_SECRET => {
+            return Ok(());
+        },
+        Some(Json::Text(password_text)) => password_text.as_ref(),
         Some(_) => return Err(invalid("password", "must be a string")),
     };
 
-    if !plain.starts_with(HASH_PREFIX) {
-        return password::check(name.as_str(), plain)
+    if !password_text.starts_with(HASH_PREFIX) {
+        return password::check(name.as_str(), password_text)
             .map_err(|error| invalid("password", error.to_string()));
     }
     let detail = "is not a usable argon2id hash: create one with `umbel user hash`";
-    is_acceptable_hash(plain)
+    is_acceptable_hash(password_text)
         .then_some(())
         .ok_or_else(|| invalid("password", detail))
 }

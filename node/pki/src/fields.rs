@@ -20,21 +20,21 @@ pub fn certificate_fields(certificate: &CertificateDer<'_>) -> Vec<(String, Stri
         ("SerialNumber".to_owned(), parsed.serial.to_string()),
         ("Id".to_owned(), crate::identity::sha256_hex(certificate)),
     ];
-    for (party, name) in [("Subject", parsed.subject()), ("Issuer", parsed.issuer())] {
+    for (prefix, name) in [("Subject", parsed.subject()), ("Issuer", parsed.issuer())] {
         fields.extend(name.iter_attributes().filter_map(|attribute| {
             let oid = attribute.attr_type().to_id_string();
             let (_, field) = NAME_ATTRIBUTES
                 .iter()
                 .find(|(known_oid, _)| *known_oid == oid)?;
             Some((
-                format!("{party}.{field}"),
+                format!("{prefix}.{field}"),
                 attribute.as_str().ok()?.to_owned(),
             ))
         }));
     }
 
     for extension in parsed.extensions() {
-        let (party, names) = if let ParsedExtension::SubjectAlternativeName(names) =
+        let (prefix, names) = if let ParsedExtension::SubjectAlternativeName(names) =
             extension.parsed_extension()
         {
             ("Subject", &names.general_names)
@@ -47,7 +47,7 @@ pub fn certificate_fields(certificate: &CertificateDer<'_>) -> Vec<(String, Stri
             names
                 .iter()
                 .filter_map(alternative_name)
-                .map(|(kind, value)| (format!("{party}.AlternativeName.{kind}"), value)),
+                .map(|(kind, value)| (format!("{prefix}.AlternativeName.{kind}"), value)),
         );
     }
     fields

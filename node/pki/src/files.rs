@@ -46,12 +46,12 @@ pub fn load_key(path: &Path) -> Result<PrivateKeyDer<'static>, PkiError> {
     }
 
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-        let is_absent = matches!(error, pem::Error::NoItemsFound);
-        let absent = "the file holds no private key".to_owned();
+        let is_key_missing = matches!(error, pem::Error::NoItemsFound);
+        let no_key_message = "the file holds no private key".to_owned();
         parse_error(
             path,
-            if is_absent {
-                absent
+            if is_key_missing {
+                no_key_message
             } else {
                 describe_pem_error(&error)
             },

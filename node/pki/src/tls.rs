@@ -63,8 +63,8 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// configuration for clients that offer nothing else.
 #[derive(Debug)]
 pub struct ServerTls {
-    cheap: Arc<ServerConfig>,
-    p384: Arc<ServerConfig>,
+    without_p384: Arc<ServerConfig>,
+    with_p384: Arc<ServerConfig>,
 }
 
 impl ServerTls {
@@ -79,8 +79,8 @@ impl ServerTls {
             build(Arc::new(provider)).map(Arc::new)
         };
         Ok(Arc::new(Self {
-            cheap: build_config(false)?,
-            p384: build_config(true)?,
+            without_p384: build_config(false)?,
+            with_p384: build_config(true)?,
         }))
     }
 
@@ -91,8 +91,13 @@ impl ServerTls {
             let mut groups = config.crypto_provider().kx_groups.iter();
             groups.any(|group| offered.contains(&group.name()))
         };
-        let needs_p384 = !has_offered_group(&self.cheap) && has_offered_group(&self.p384);
-        Arc::clone(if needs_p384 { &self.p384 } else { &self.cheap })
+        let needs_p384 =
+            !has_offered_group(&self.without_p384) && has_offered_group(&self.with_p384);
+        Arc::clone(if needs_p384 {
+            &self.with_p384
+        } else {
+            &self.without_p384
+        })
     }
 }
 

@@ -259,7 +259,7 @@ fn loggable_values(entry: &Entry) -> [Option<&str>; 2] {
 fn log_unstored(entry: &Entry, message: &'static str) {
     count_entries("log", 1);
     let Entry {
-        by,
+        by: actor,
         verb,
         kind,
         name,
@@ -273,7 +273,7 @@ fn log_unstored(entry: &Entry, message: &'static str) {
     let [before, after] = loggable_values(entry);
 
     tracing::warn!(
-        by,
+        by = actor,
         verb,
         kind,
         name,

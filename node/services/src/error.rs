@@ -127,7 +127,7 @@ impl Kind {
     }
 
     /// Returns advice for the caller.
-    pub const fn advice(self) -> &'static str {
+    pub const fn recovery_hint(self) -> &'static str {
         match self {
             Self::InvalidRequest => "Correct the fields listed in `errors` and retry.",
             Self::Unauthorized => {

@@ -283,7 +283,7 @@ async fn store_certificate(
                 .inline_policies
                 .clone_from(&imported.inline_policies);
             existing = certificates
-                .govern(existing, imported.policies.clone())
+                .replace_policies(existing, imported.policies.clone())
                 .await?;
         }
         if existing.status == imported.status && existing.origin == imported.origin {

@@ -122,7 +122,7 @@ impl Services {
         let signers = Arc::new(Signers::new(
             catalog_store,
             Arc::clone(&clock),
-            access_control.authorities(),
+            access_control.client_ca_store(),
         ));
         let catalog = Arc::new(CatalogService::new(
             settings.catalog,

@@ -177,11 +177,11 @@ pub(crate) enum AwsError {
 impl AwsError {
     pub(crate) fn of(response: &WebResponse) -> Self {
         let body = String::from_utf8_lossy(&response.body);
-        let has = |words: &[&str]| words.iter().any(|word| body.contains(word));
+        let contains_any = |patterns: &[&str]| patterns.iter().any(|needle| body.contains(needle));
         // A body can quote the payload or a name, so the causes that block the sink come last.
         match response.status.as_u16() {
             413 | 415 => Self::Payload,
-            400 if has(&[
+            400 if contains_any(&[
                 "Could not parse",
                 "InvalidMessageContents",
                 "InvalidParameterValue",
@@ -191,7 +191,7 @@ impl AwsError {
                 Self::Payload
             },
             400 | 404
-                if has(&[
+                if contains_any(&[
                     "Function not found",
                     "QueueDoesNotExist",
                     "NonExistentQueue",
@@ -200,9 +200,11 @@ impl AwsError {
             {
                 Self::NotFound
             },
-            400 | 403 if has(&["AccessDenied", "not authorized to perform"]) => Self::Denied,
-            400 | 403 if has(&["Throttl"]) => Self::Throttled,
-            400 if has(&[
+            400 | 403 if contains_any(&["AccessDenied", "not authorized to perform"]) => {
+                Self::Denied
+            },
+            400 | 403 if contains_any(&["Throttl"]) => Self::Throttled,
+            400 if contains_any(&[
                 "Expired",
                 "Signature",
                 "InvalidSecurity",

@@ -317,14 +317,17 @@ impl Delivery {
             return Ok(());
         };
 
-        let suspect = batch.items.iter().position(InFlightRecord::is_exhausted);
-        let others = (0..batch.items.len()).filter(|index| Some(*index) != suspect);
-        let Some(index) = others.cycle().nth(self.probes % batch.items.len().max(1)) else {
+        let suspect_index = batch.items.iter().position(InFlightRecord::is_exhausted);
+        let other_indices = (0..batch.items.len()).filter(|index| Some(*index) != suspect_index);
+        let Some(index) = other_indices
+            .cycle()
+            .nth(self.probes % batch.items.len().max(1))
+        else {
             return Ok(());
         };
         self.probes += 1;
 
-        let (earlier, rest) = batch.items.split_at_mut(index);
+        let (preceding_items, rest) = batch.items.split_at_mut(index);
         let Some(probe) = rest.first_mut() else {
             return Ok(());
         };
@@ -333,7 +336,10 @@ impl Delivery {
 
         if probe.outcome == Some(Outcome::Delivered) {
             let key = probe.ordering_key();
-            for item in earlier.iter_mut().filter(|item| item.ordering_key() == key) {
+            for item in preceding_items
+                .iter_mut()
+                .filter(|item| item.ordering_key() == key)
+            {
                 item.record.is_late = true;
                 probe.is_ahead = true;
             }
@@ -415,11 +421,13 @@ impl Delivery {
 fn resolve_probes(items: &mut [InFlightRecord]) {
     let probes = items.iter().enumerate().filter(|(_, item)| item.is_ahead);
     for index in probes.map(|(index, _)| index).collect::<Vec<_>>() {
-        let (earlier, [probe, ..]) = items.split_at_mut(index) else {
+        let (preceding_items, [probe, ..]) = items.split_at_mut(index) else {
             continue;
         };
         let key = probe.ordering_key();
-        let same_key = earlier.iter().filter(|item| item.ordering_key() == key);
+        let same_key = preceding_items
+            .iter()
+            .filter(|item| item.ordering_key() == key);
         let mut outcomes = same_key.map(|item| item.outcome.as_ref());
         if outcomes
             .clone()

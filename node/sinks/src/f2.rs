@@ -156,10 +156,10 @@ fn device_id(report: &Report, topic: &str, ids: &NumericIds) -> Option<i32> {
     pin_id.or_else(|| {
         let device = report.device.as_str();
         let pin_prefix = format!("{device}/");
-        let mut following = ids
+        let mut next_entries = ids
             .devices
             .range::<str, _>((Bound::Included(&*pin_prefix), Bound::Unbounded));
-        if following
+        if next_entries
             .next()
             .is_some_and(|(name, _)| name.starts_with(&pin_prefix))
         {

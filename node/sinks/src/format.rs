@@ -101,14 +101,14 @@ pub(crate) fn cloud_event(record: &Record) -> String {
 }
 
 /// Returns the payload of a message. A report has none, so it uses the Umbel format.
-pub(crate) fn plain(record: &Record) -> Bytes {
+pub(crate) fn raw_payload(record: &Record) -> Bytes {
     match &record.body {
         Body::Message(message) => message.payload.clone(),
         Body::Report(..) => umbel(record).into(),
     }
 }
 
-/// Content type of [`plain`], as in the `http` action of AWS.
+/// Content type of [`raw_payload`], as in the `http` action of AWS.
 pub(crate) fn plain_content_type(record: &Record) -> &'static str {
     if let Body::Message(message) = &record.body
         && serde_json::from_slice::<serde::de::IgnoredAny>(&message.payload).is_err()

@@ -250,7 +250,7 @@ impl Producer {
     /// Encodes a record as Kafka keys and values.
     fn encode(&self, record: &Record) -> Vec<(String, Vec<u8>)> {
         let texts = match (self.target.format, &record.body) {
-            (Format::Plain, _) => return vec![(record.key(), format::plain(record).into())],
+            (Format::Plain, _) => return vec![(record.key(), format::raw_payload(record).into())],
             (Format::Umbel, _) => vec![(record.key(), format::umbel(record))],
             (Format::CloudEvents, _) => vec![(record.key(), format::cloud_event(record))],
             (Format::F2Raw, Body::Message(message)) => f2::raw(message).into_iter().collect(),

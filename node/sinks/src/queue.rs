@@ -201,33 +201,39 @@ impl Queue {
 
     /// Writes all pending records. Records that arrived during the previous write share one write.
     pub(crate) async fn flush(self: &Arc<Self>) {
-        let this = Arc::clone(self);
+        let queue = Arc::clone(self);
         let result = spawn_blocking(move || {
             // Take the frames under the store lock, so that concurrent flushes stay in order.
-            let mut store = this.store.lock();
-            let pending = std::mem::take(&mut *this.pending.lock());
-            let mut unwritten = pending.records - pending.retried.len() as u64;
+            let mut store = queue.store.lock();
+            let pending = std::mem::take(&mut *queue.pending.lock());
+            let mut unwritten_records = pending.records - pending.retried.len() as u64;
             let mut rest = pending.frames.as_slice();
 
-            let result = this.with_locked_spools(&mut store, |spools, headroom| {
-                unwritten = 0;
-                let limits = *this.limits.lock();
+            let result = queue.with_locked_spools(&mut store, |spools, headroom| {
+                unwritten_records = 0;
+                let limits = *queue.limits.lock();
                 let limit = spools.waiting_limit(limits.bytes_max, headroom);
                 // The user's overflow policy is for a full spool. A filling disk rejects new records.
-                let when_full = (headroom == DiskHeadroom::Plenty).then_some(limits.when_full);
-                let appended = spools.waiting.append_prefix(&mut rest, limit, when_full);
-                let accepted = pending.frames.len() - rest.len();
-                let retried = pending.retried.iter().filter(|start| **start >= accepted);
+                let overflow_policy =
+                    (headroom == DiskHeadroom::Plenty).then_some(limits.when_full);
+                let appended = spools
+                    .waiting
+                    .append_prefix(&mut rest, limit, overflow_policy);
+                let accepted_bytes = pending.frames.len() - rest.len();
+                let retried = pending
+                    .retried
+                    .iter()
+                    .filter(|start| **start >= accepted_bytes);
                 spools.waiting.uncount_rejected(retried.count() as u64);
                 appended
             });
 
-            this.stats.lost(LossReason::DiskError, unwritten);
+            queue.stats.lost(LossReason::DiskError, unwritten_records);
             pending.flushed.send_replace(Some(Flushed {
                 accepted: pending.frames.len() - rest.len(),
                 rejected: rest.to_vec(),
             }));
-            this.has_records.notify_one();
+            queue.has_records.notify_one();
             result
         });
 
@@ -430,12 +436,14 @@ impl Queue {
     /// Runs `work` on the spools in a blocking thread.
     async fn with_spools<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Self, &mut Spools, DiskHeadroom) -> io::Result<T> + Send + 'static,
+        operation: impl FnOnce(&Self, &mut Spools, DiskHeadroom) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let this = Arc::clone(self);
+        let queue = Arc::clone(self);
         let result = spawn_blocking(move || {
-            let mut store = this.store.lock();
-            this.with_locked_spools(&mut store, |spools, headroom| work(&this, spools, headroom))
+            let mut store = queue.store.lock();
+            queue.with_locked_spools(&mut store, |spools, headroom| {
+                operation(&queue, spools, headroom)
+            })
         });
         let result = result.await.unwrap_or_else(|panic| Err(panic.into()));
         result.map_err(|error| self.describe_error(&error))

@@ -23,7 +23,7 @@ use crate::{
     aws::{self, AwsError},
     classify::ErrorClass,
     connection::{Connection, InFlightRecord, Outcome, SendError},
-    format::{CLOUD_EVENTS, cloud_event, plain, plain_content_type, test_event},
+    format::{CLOUD_EVENTS, cloud_event, plain_content_type, raw_payload, test_event},
     host::Host,
     record::RecordId,
 };
@@ -90,7 +90,7 @@ impl Endpoint {
                     self.request(record.id, CLOUD_EVENTS, cloud_event(record).into())?
                 },
                 WebhookProtocol::Plain => {
-                    self.request(record.id, plain_content_type(record), plain(record))?
+                    self.request(record.id, plain_content_type(record), raw_payload(record))?
                 },
                 WebhookProtocol::Aws(target) => match self.aws(target).delivery(record) {
                     Ok(request) => request,
@@ -273,10 +273,10 @@ impl Connection for Endpoint {
             lane.entry(resource).or_default().push(item);
         }
 
-        let this = &*self;
-        let sends = join_all(lanes.into_values().map(|lane| this.send_lane(lane)));
+        let endpoint = &*self;
+        let lane_results = join_all(lanes.into_values().map(|lane| endpoint.send_lane(lane)));
         Box::pin(async move {
-            let failures = sends.await.into_iter().flatten();
+            let failures = lane_results.await.into_iter().flatten();
             failures
                 .max_by_key(|failure| failure.retry_after)
                 .map_or(Ok(()), Err)

@@ -40,8 +40,8 @@ pub(super) async fn record(
         .keep_hourly
         .max(history.keep_raw)
         .max(history.keep_events);
-    let writes = KvStore::update_offline(ledger.as_ref(), RestoreGap::KEY, |earlier| {
-        gaps.extend(RestoreGap::parse_list(earlier.as_deref()));
+    let writes = KvStore::update_offline(ledger.as_ref(), RestoreGap::KEY, |stored_gaps| {
+        gaps.extend(RestoreGap::parse_list(stored_gaps.as_deref()));
         gaps.retain(|gap| gap.from < gap.to && now.since(gap.to) < retention);
         json!(gaps).to_string()
     })?;

@@ -194,7 +194,7 @@ fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> Stri
         )
     };
 
-    let advice = if is_held {
+    let hint = if is_held {
         "\nActions from the backup are on hold. Abort or cancel those that must not repeat, then run \
          `umbel ctl resource delete setting hold`."
     } else if unfinished.is_empty() {
@@ -202,7 +202,7 @@ fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> Stri
     } else {
         "\nThey continue when the node starts. To review them first, empty the folder and restore again with --hold."
     };
-    format!("{revocations}\n\n{actions}{advice}")
+    format!("{revocations}\n\n{actions}{hint}")
 }
 
 async fn fill(

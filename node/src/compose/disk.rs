@@ -294,8 +294,8 @@ impl OfflineStore {
         let stores = Stores::open(config, identity.shards, DiskFullPolicy::Fail).await?;
         let log = Arc::clone(&stores.log) as Arc<dyn GroupLog>;
         find_map(&log, stores.state.as_ref(), identity.node).map_err(|error| {
-            let advice = "nothing was changed: recover another node, or restore a backup";
-            StartError::Member(format!("{error}; {advice}"))
+            let hint = "nothing was changed: recover another node, or restore a backup";
+            StartError::Member(format!("{error}; {hint}"))
         })?;
 
         // A partial recovery must never be started, even if this process crashes.

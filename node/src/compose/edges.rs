@@ -63,7 +63,7 @@ impl NodeListeners {
     pub(super) fn start(config: &Config, backends: &Backends) -> Result<Self, StartError> {
         let mut tls = TlsListeners::new(
             config,
-            backends.services.identity.authorities(),
+            backends.services.identity.client_ca_store(),
             TrustedCatalogCas::from_cas(&backends.services.issuer.signers.catalog_cas()),
         )?;
         let (provisioning, provisioning_handle) = ProvisioningService::open(&backends.services);
@@ -223,7 +223,7 @@ fn start_api(
     let limits = api_limits(http, limits);
     let router = router(
         Arc::clone(&backends.services),
-        Guard::plain(Arc::clone(&backends.gatekeeper)),
+        Guard::without_tls(Arc::clone(&backends.gatekeeper)),
         &limits,
         backends.stopping.clone(),
     );

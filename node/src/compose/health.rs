@@ -146,7 +146,7 @@ impl Health {
     fn checks(&self) -> Vec<Check> {
         let damaged = self.state.damaged();
         let admission = self.log.admit();
-        let (owned, rejecting) = self.shards.refusing();
+        let (owned, rejecting) = self.shards.count_owned_and_rejecting();
         let storage_detail = match &admission {
             Ok(()) if rejecting > 0 => format!(
                 "writes are refused for {rejecting} of the {owned} shards owned here: most of \

@@ -95,7 +95,7 @@ impl Link {
         }
 
         let gossip = Gossip::start(GossipConfig {
-            me: gossip_identity(&identity, &profile, boot),
+            identity: gossip_identity(&identity, &profile, boot),
             bind: link.gossip_bind,
             seeds: link.seeds.clone(),
             keys: gossip_keys(&identity)?,

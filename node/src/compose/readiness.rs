@@ -45,7 +45,7 @@ pub(super) fn describe() {
 
 /// Describes a cut link that leaves this node ready.
 pub(super) fn cut_link_warning(links: &LinkStatus) -> Option<String> {
-    let [first, second] = links.cuts.first()?.ends();
+    let [first, second] = links.cuts.first()?.endpoints();
     links.partition.is_none().then(|| {
         format!("the link between nodes {first} and {second} is cut: see `umbel ctl node list`")
     })
@@ -117,7 +117,7 @@ impl Readiness {
         let running: BTreeSet<NodeId> = peers
             .filter(|peer| peer.reachability != Reachability::Gone)
             .map(|peer| peer.node)
-            .chain(links.cuts.iter().flat_map(|link| link.ends()))
+            .chain(links.cuts.iter().flat_map(|link| link.endpoints()))
             .chain([self.nodes.me()])
             .collect();
 
@@ -187,7 +187,7 @@ impl Readiness {
     /// Reports clock skew but never fails: any other node would also be skewed against some peer.
     fn check_clocks(&self) -> Check {
         let offsets = self.clocks.as_ref().map_or_else(Vec::new, |c| c.all());
-        let differing = offsets.into_iter().filter(|offset| offset.differs);
+        let differing = offsets.into_iter().filter(|offset| offset.is_skewed);
         let furthest = differing.max_by_key(|offset| offset.ahead_ms.abs());
         Check {
             name: "clocks",

@@ -119,7 +119,7 @@ pub(super) fn users(config: &Config) -> UserSettings {
 pub(super) fn media(config: &Config) -> MediaSettings {
     MediaSettings {
         files: config.events.media.clone(),
-        event_retention: config.events.keep,
+        event_retention: config.events.retention,
         data_dir: config.node.data_dir.clone(),
     }
 }

@@ -13,10 +13,12 @@ fn addresses_conflict(first: SocketAddr, second: SocketAddr) -> bool {
     let a = first.ip().to_canonical();
     let b = second.ip().to_canonical();
     // `[::]` takes IPv4, too.
-    let covers = |wildcard: IpAddr, ip: IpAddr| {
+    let covers_ip = |wildcard: IpAddr, ip: IpAddr| {
         wildcard.is_unspecified() && (wildcard.is_ipv6() || ip.is_ipv4() || ip.is_unspecified())
     };
-    first.port() != 0 && first.port() == second.port() && (a == b || covers(a, b) || covers(b, a))
+    first.port() != 0
+        && first.port() == second.port()
+        && (a == b || covers_ip(a, b) || covers_ip(b, a))
 }
 
 /// Returns every TCP bind address with its configuration key.

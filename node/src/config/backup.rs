@@ -123,7 +123,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<BackupSettings>, ConfigError> 
         destination,
         interval,
         offset: backup.offset.0,
-        keep: backup.keep,
+        retention_count: backup.keep,
         max_age,
         extras: Extras {
             history: backup.include.contains(&BackupFiles::History),

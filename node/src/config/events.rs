@@ -78,7 +78,7 @@ section!(
 #[derive(Clone, Debug)]
 pub struct DeviceEvents {
     /// Event retention.
-    pub keep: Duration,
+    pub retention: Duration,
     /// Limits on the number of events.
     pub limits: Limits,
     /// Storage for attachments.
@@ -89,8 +89,8 @@ pub struct DeviceEvents {
 
 pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
     let Raw { events, media, .. } = raw;
-    for (key, keep) in [("events.keep", events.keep), ("media.keep", media.keep)] {
-        if keep.0 < Duration::from_secs(1) {
+    for (key, retention) in [("events.keep", events.keep), ("media.keep", media.keep)] {
+        if retention.0 < Duration::from_secs(1) {
             return Err(invalid_value(key, "at least 1s; 0 does not mean forever"));
         }
     }
@@ -109,7 +109,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
 
     let reserve = raw.storage.reserve.0;
     Ok(DeviceEvents {
-        keep: events.keep.0,
+        retention: events.keep.0,
         limits: super::quotas::event_limits(raw)?,
         media: umbel_media::Config {
             folder: raw.node.data_dir.join("media"),

@@ -94,12 +94,12 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError>
 
 pub(super) fn store(raw: &Raw) -> Result<umbel_history::Config, ConfigError> {
     let history = &raw.history;
-    for (key, keep) in [
+    for (key, retention) in [
         ("history.keep_raw", history.keep_raw),
         ("history.keep_hourly", history.keep_hourly),
         ("history.keep_events", history.keep_events),
     ] {
-        if keep.0 < DAY {
+        if retention.0 < DAY {
             let detail = "at least 1d, since whole days are deleted; `m` is minutes, and `history.enabled = false` keeps nothing";
             return Err(invalid_value(key, detail));
         }

@@ -41,39 +41,49 @@ pub fn reference() -> String {
 }
 
 fn write_section(page: &mut String, section: &Described, defaults: Option<&Table>) {
-    let mut line = |text: &str| writeln!(page, "{text}").expect("writing to a String cannot fail");
+    let mut write_line =
+        |text: &str| writeln!(page, "{text}").expect("writing to a String cannot fail");
     let name = section.name;
-    let head = if section.is_list {
+    let heading = if section.is_list {
         format!("[[{name}]]")
     } else {
         format!("[{name}]")
     };
-    line(&format!("\n## `{head}`\n\n{}\n", prose(section.doc)));
+    write_line(&format!(
+        "\n## `{heading}`\n\n{}\n",
+        join_doc_lines(section.doc)
+    ));
     if section.is_list {
-        line("| key | type | default | meaning |\n| --- | --- | --- | --- |");
+        write_line("| key | type | default | meaning |\n| --- | --- | --- | --- |");
     } else {
-        line("| key | type | default | variable | meaning |\n| --- | --- | --- | --- | --- |");
+        write_line(
+            "| key | type | default | variable | meaning |\n| --- | --- | --- | --- | --- |",
+        );
     }
 
     for key in own_keys(section) {
         let kind = (key.kind)();
-        let meaning = prose(key.doc).replace('|', "\\|");
+        let description = join_doc_lines(key.doc).replace('|', "\\|");
         let default = default_of(key, section, defaults);
         let variable = if section.is_list {
             String::new()
         } else {
             format!(" `{}` |", variable(name, key.name))
         };
-        line(&format!(
-            "| `{}` | {kind} | {default} |{variable} {meaning} |",
+        write_line(&format!(
+            "| `{}` | {kind} | {default} |{variable} {description} |",
             key.name
         ));
     }
 
     for key in section.keys.iter().filter(|key| !key.choices.is_empty()) {
-        line(&format!("\n`{}`:\n", key.name));
+        write_line(&format!("\n`{}`:\n", key.name));
         for choice in key.choices {
-            line(&format!("* `\"{}\"`: {}", choice.word(), prose(choice.doc)));
+            write_line(&format!(
+                "* `\"{}\"`: {}",
+                choice.kebab_case_name(),
+                join_doc_lines(choice.doc)
+            ));
         }
     }
 }
@@ -86,7 +96,7 @@ fn own_keys(section: &Described) -> impl Iterator<Item = &Key> {
 
 fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> String {
     let default = defaults.and_then(|defaults| defaults.get(key.name));
-    match (default, key.absent) {
+    match (default, key.entry_default) {
         (Some(value), _) => format!("`{value}`"),
         (None, None) if section.is_list => "required".to_owned(),
         (None, None | Some("")) => "not set".to_owned(),
@@ -102,7 +112,7 @@ fn variable(section: &str, key: &str) -> String {
 }
 
 /// Joins the lines of a doc comment.
-fn prose(doc: &[&str]) -> String {
+fn join_doc_lines(doc: &[&str]) -> String {
     let lines: Vec<_> = doc.iter().map(|line| line.trim()).collect();
     lines.join(" ")
 }
@@ -115,9 +125,14 @@ mod tests {
     fn every_key_is_explained() {
         let page = reference();
         for section in SECTIONS {
-            assert!(!prose(section.doc).is_empty(), "{}", section.name);
+            assert!(!join_doc_lines(section.doc).is_empty(), "{}", section.name);
             for key in own_keys(section) {
-                assert!(!prose(key.doc).is_empty(), "{}.{}", section.name, key.name);
+                assert!(
+                    !join_doc_lines(key.doc).is_empty(),
+                    "{}.{}",
+                    section.name,
+                    key.name
+                );
                 assert!(
                     page.contains(&format!("| `{}` |", key.name)),
                     "{}",
@@ -135,7 +150,7 @@ mod tests {
         });
         for (section, key) in words.filter(|(section, _)| !section.is_list) {
             for choice in key.choices {
-                let word = choice.word();
+                let word = choice.kebab_case_name();
                 let list = (key.kind)().starts_with("list");
                 let value = if list {
                     format!("[\"{word}\"]")

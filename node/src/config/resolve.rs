@@ -118,11 +118,13 @@ fn log(raw: &raw::Log) -> Result<Log, ConfigError> {
 
     // A bare word that is not a level would be parsed as a module name and silence all other
     // modules.
-    let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
-    let mut words = raw.level.split(',').map(str::trim);
-    if let Some(word) = words.find(|word| !word.contains(['=', ':', '[', '_']) && !is_level(word)) {
+    let is_level = |directive: &str| directive.parse::<LevelFilter>().is_ok();
+    let mut parts = raw.level.split(',').map(str::trim);
+    if let Some(directive) =
+        parts.find(|directive| !directive.contains(['=', ':', '[', '_']) && !is_level(directive))
+    {
         return Err(invalid(format!(
-            "`{word}` is not a log level; write off, error, warn, info, debug or trace, or module=level"
+            "`{directive}` is not a log level; write off, error, warn, info, debug or trace, or module=level"
         )));
     }
     Ok(Log {

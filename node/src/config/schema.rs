@@ -14,7 +14,7 @@ pub(super) struct Key {
     pub(super) kind: fn() -> String,
     pub(super) choices: &'static [Choice],
     /// The default if a list entry omits the key, or `None` if the key is required.
-    pub(super) absent: Option<&'static str>,
+    pub(super) entry_default: Option<&'static str>,
 }
 
 /// One allowed value of an enum key.
@@ -26,15 +26,15 @@ pub(super) struct Choice {
 
 impl Choice {
     /// Returns the kebab-case spelling: `SharedCertificate` becomes `shared-certificate`.
-    pub(super) fn word(&self) -> String {
-        let mut word = String::new();
+    pub(super) fn kebab_case_name(&self) -> String {
+        let mut name = String::new();
         for c in self.variant.chars() {
-            if c.is_uppercase() && !word.is_empty() {
-                word.push('-');
+            if c.is_uppercase() && !name.is_empty() {
+                name.push('-');
             }
-            word.extend(c.to_lowercase());
+            name.extend(c.to_lowercase());
         }
-        word
+        name
     }
 }
 
@@ -150,7 +150,7 @@ macro_rules! section {
                 doc: &[$($field_doc),*],
                 kind: <$type as schema::Kind>::kind,
                 choices: <$type as schema::Kind>::CHOICES,
-                absent: None,
+                entry_default: None,
             },)*];
         }
     };
@@ -180,7 +180,7 @@ macro_rules! entry {
                 doc: &[$($field_doc),*],
                 kind: <$type as schema::Kind>::kind,
                 choices: <$type as schema::Kind>::CHOICES,
-                absent: {
+                entry_default: {
                     let is_optional = !stringify!($(default $($field_serde)*)?).is_empty();
                     if is_optional { Some(<$type as schema::Kind>::ABSENT) } else { None }
                 },

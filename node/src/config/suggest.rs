@@ -8,7 +8,7 @@ pub(super) fn with_suggestion(message: &str) -> String {
     let is_unknown = message.starts_with("unknown ");
     let suggestion = match quoted.next() {
         // Keys and enum values are lowercase.
-        Some(word) if is_unknown => nearest(&word.to_lowercase(), quoted),
+        Some(unknown_name) if is_unknown => nearest(&unknown_name.to_lowercase(), quoted),
         _ => None,
     };
     match suggestion {

@@ -74,7 +74,7 @@ impl SimulatedFleet {
         let Some(api) = api.filter(|_| self.is_demo) else {
             return simulate::start(self.devices, &brokers);
         };
-        print(&demo::welcome(self.devices));
+        print(&demo::startup_message(self.devices));
         let mut tasks = JoinSet::new();
         tasks.spawn(Box::pin(demo::run_demo(self.devices, api, brokers)));
         tasks
@@ -209,7 +209,7 @@ pub fn with_hint(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// Renders the startup banner: the endpoints and three commands to copy.
-pub fn welcome(files: &Files, bound: &Endpoints, devices: usize) -> String {
+pub fn startup_banner(files: &Files, bound: &Endpoints, devices: usize) -> String {
     let address = |name: &str| {
         bound
             .listeners
@@ -277,7 +277,10 @@ pub async fn cluster(
     }
 
     print(&cluster_welcome(&members, args.devices));
-    files.profiles.welcome(&ports).for_each(|line| print(&line));
+    files
+        .profiles
+        .startup_messages(&ports)
+        .for_each(|line| print(&line));
     if let Some(first) = members.first() {
         print(&console::login_hint(files, &first.config, first.ports.http));
     }

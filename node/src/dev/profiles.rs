@@ -31,7 +31,7 @@ fn sections(profile: &str, port: &dyn Fn(u16) -> u16) -> String {
 }
 
 /// Returns the banner line for a profile. `ports` is the content of the ports file.
-fn welcome(profile: &str, ports: &Value) -> String {
+fn startup_message(profile: &str, ports: &Value) -> String {
     let address = |listener: &str| ports.get(listener).and_then(Value::as_str).unwrap_or("off");
     match profile {
         "hive-cam" => format!(
@@ -103,10 +103,10 @@ impl SelectedProfiles {
     }
 
     /// Returns the profiles' lines for the startup banner.
-    pub fn welcome(&self, ports: &Value) -> impl Iterator<Item = String> {
+    pub fn startup_messages(&self, ports: &Value) -> impl Iterator<Item = String> {
         self.names()
             .into_iter()
-            .map(move |name| welcome(name, ports))
+            .map(move |name| startup_message(name, ports))
     }
 
     /// Applies the resources on the first node and waits until all nodes have them.

@@ -42,7 +42,7 @@ pub(super) async fn watch(members: &mut [Member], mut print: impl FnMut(&str)) {
                 let (line, new_state) = if status.code() == Some(REMOVED.into()) {
                     (format_removed(member.id), ReportedState::Removed)
                 } else {
-                    (gone(member, status), ReportedState::gone(false))
+                    (exit_message(member, status), ReportedState::exited(false))
                 };
                 print(&line);
                 reported.insert(member.id, new_state);
@@ -75,7 +75,7 @@ pub(super) async fn watch(members: &mut [Member], mut print: impl FnMut(&str)) {
 }
 
 impl ReportedState {
-    fn gone(is_noticed: bool) -> Self {
+    fn exited(is_noticed: bool) -> Self {
         Self::Exited {
             at: Instant::now(),
             is_noticed,
@@ -85,7 +85,7 @@ impl ReportedState {
 }
 
 /// Formats the message for an exited node, with the command to restart it.
-fn gone(member: &Member, status: ExitStatus) -> String {
+fn exit_message(member: &Member, status: ExitStatus) -> String {
     let config = member.config.display();
     format!(
         "node {} is gone ({status})\n  start it again: umbel node --config {config}",
@@ -145,7 +145,7 @@ fn next_message(
             *reported = if state == "removed" {
                 ReportedState::Removed
             } else {
-                ReportedState::gone(true)
+                ReportedState::exited(true)
             };
             return Some(line);
         },
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn an_externally_restarted_node_is_reported_as_back() {
-        let mut node = ReportedState::gone(false);
+        let mut node = ReportedState::exited(false);
         let (down, up) = (Some("down"), Some("up"));
         assert_eq!(
             messages_for(&mut node, &[up, down, down, up, up, up]),
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_node_is_not_reported_as_removed_without_a_meta_leader() {
-        let mut node = ReportedState::gone(true);
+        let mut node = ReportedState::exited(true);
         let (nodes, cluster) = (json!({ "items": [] }), json!({ "meta_leader": null }));
         assert_eq!(next_message(&mut node, 3, &nodes, &cluster), None);
         assert_ne!(node, ReportedState::Removed);
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn removal_of_a_dead_node_is_reported_once() {
-        let mut node = ReportedState::gone(true);
+        let mut node = ReportedState::exited(true);
         assert_eq!(
             messages_for(&mut node, &[Some("down"), None, None]),
             [

@@ -67,10 +67,11 @@ pub(super) fn check_flags(path: &Path, args: &InitArgs) -> Result<()> {
     let text = text_file::read(path).with_context(context)?;
     let settings: Table = toml::from_str(&text).with_context(context)?;
     let setting = |section: &str, key: &str| settings.get(section)?.get(key)?.as_str();
-    let differs = |key: &str, flag: Option<&str>| flag.is_some() && flag != setting("cluster", key);
+    let differs_from_file =
+        |key: &str, flag: Option<&str>| flag.is_some() && flag != setting("cluster", key);
     let api = setting("api", "bind").and_then(|bind| bind.parse::<SocketAddr>().ok());
 
-    for (flag, conflicts) in [
+    for (flag, has_conflict) in [
         (
             "--bind",
             args.bind.is_some() && args.bind != api.map(|api| api.ip()),
@@ -81,12 +82,12 @@ pub(super) fn check_flags(path: &Path, args: &InitArgs) -> Result<()> {
         ),
         (
             "--advertise",
-            differs("advertise", args.advertise.as_deref()),
+            differs_from_file("advertise", args.advertise.as_deref()),
         ),
-        ("--zone", differs("zone", args.zone.as_deref())),
+        ("--zone", differs_from_file("zone", args.zone.as_deref())),
     ] {
         ensure!(
-            !conflicts,
+            !has_conflict,
             "nothing was changed: {flag} contradicts {}: omit the flag, edit that file, or move it away",
             path.display()
         );

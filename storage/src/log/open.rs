@@ -78,7 +78,7 @@ pub(super) fn recover<F: FileSystem + 'static>(
     files: &Arc<F>,
     space: &Arc<DiskSpace>,
 ) -> Result<Recovered, OpenError> {
-    let rejections_before = space.refusals();
+    let rejections_before = space.rejected_write_count();
     let files = Arc::new(MonitoredFileSystem::new(files, space));
     recover_on(dir, sizes, &files).map_err(|error| {
         if let OpenError::Io { source, .. } = &error
@@ -86,7 +86,7 @@ pub(super) fn recover<F: FileSystem + 'static>(
         {
             space.record_rejected_write(source);
         }
-        if space.refusals() == rejections_before {
+        if space.rejected_write_count() == rejections_before {
             return error;
         }
         tracing::warn!(%error, "cannot open the Raft log on a full disk: free some space");

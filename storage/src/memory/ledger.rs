@@ -21,8 +21,8 @@ pub struct MemoryLedger(Arc<Mutex<Inner>>);
 #[derive(Debug, Default)]
 struct Inner {
     shards: Vec<Shard>,
-    held: VecDeque<HeldProposal>,
-    holding: bool,
+    held_proposals: VecDeque<HeldProposal>,
+    is_holding: bool,
     injected_error: Option<ProposeError>,
     drops_responses: bool,
     proposals: u64,
@@ -82,19 +82,19 @@ impl MemoryLedger {
 
     /// Queues new proposals until they are released.
     pub fn hold(&self) {
-        self.0.lock().holding = true;
+        self.0.lock().is_holding = true;
     }
 
     /// Commits all held proposals and stops holding.
     pub fn release(&self) {
-        self.0.lock().holding = false;
+        self.0.lock().is_holding = false;
         while self.release_one() {}
     }
 
     /// Commits the oldest held proposal; false when there is none.
     pub fn release_one(&self) -> bool {
         let mut inner = self.0.lock();
-        let Some(proposal) = inner.held.pop_front() else {
+        let Some(proposal) = inner.held_proposals.pop_front() else {
             return false;
         };
         let outcome = inner.commit(proposal.shard, proposal.term, &proposal.writes);
@@ -106,12 +106,12 @@ impl MemoryLedger {
     }
 
     /// Number of held proposals.
-    pub fn held(&self) -> usize {
-        self.0.lock().held.len()
+    pub fn held_proposal_count(&self) -> usize {
+        self.0.lock().held_proposals.len()
     }
 
     /// Rejects all proposals with this error. `None` clears the fault.
-    pub fn refuse(&self, error: Option<ProposeError>) {
+    pub fn inject_error(&self, error: Option<ProposeError>) {
         self.0.lock().injected_error = error;
     }
 
@@ -196,9 +196,9 @@ impl Ledger for MemoryLedger {
             return Receipt::ready(Err(error));
         }
 
-        if inner.holding {
+        if inner.is_holding {
             let (responder, receipt) = Receipt::pending();
-            inner.held.push_back(HeldProposal {
+            inner.held_proposals.push_back(HeldProposal {
                 shard,
                 term,
                 writes,
@@ -268,7 +268,10 @@ mod tests {
         let ledger = MemoryLedger::new(1);
         ledger.hold();
         let receipt = ledger.propose(SHARD, TERM, put("a", "1"));
-        assert_eq!((ledger.held(), read(&ledger, "a")), (1, None));
+        assert_eq!(
+            (ledger.held_proposal_count(), read(&ledger, "a")),
+            (1, None)
+        );
         let copy = ledger.crash_copy();
         ledger.release();
         assert_eq!(receipt.await, Ok(()));
@@ -292,12 +295,12 @@ mod tests {
     #[tokio::test]
     async fn injected_rejections_and_lost_responses() {
         let ledger = MemoryLedger::new(1);
-        ledger.refuse(Some(ProposeError::StorageFull));
+        ledger.inject_error(Some(ProposeError::StorageFull));
         assert_eq!(
             ledger.propose(SHARD, TERM, put("a", "1")).await,
             Err(ProposeError::StorageFull)
         );
-        ledger.refuse(None);
+        ledger.inject_error(None);
         ledger.drop_responses(true);
         assert_eq!(
             ledger.propose(SHARD, TERM, put("a", "1")).await,

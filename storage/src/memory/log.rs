@@ -25,8 +25,8 @@ struct Inner {
     groups: BTreeMap<GroupId, Group>,
     durable: BTreeMap<GroupId, Group>,
     callbacks: VecDeque<WriteCallback>,
-    holding: bool,
-    full: bool,
+    is_holding: bool,
+    is_full: bool,
     is_maintenance_only: bool,
     sync_stats: SyncStats,
 }
@@ -56,13 +56,13 @@ impl MemoryLog {
 
     /// Keeps new requests from becoming durable.
     pub fn hold(&self) {
-        self.0.lock().holding = true;
+        self.0.lock().is_holding = true;
     }
 
     /// Makes all held requests durable and stops holding.
     pub fn release(&self) {
         let mut inner = self.0.lock();
-        inner.holding = false;
+        inner.is_holding = false;
         inner.durable = inner.groups.clone();
         let callbacks = std::mem::take(&mut inner.callbacks);
         drop(inner);
@@ -78,7 +78,7 @@ impl MemoryLog {
 
     /// Simulates a full disk.
     pub fn set_full(&self, full: bool) {
-        self.0.lock().full = full;
+        self.0.lock().is_full = full;
     }
 
     pub fn set_sync_stats(&self, sync_stats: SyncStats) {
@@ -88,7 +88,7 @@ impl MemoryLog {
     fn change(&self, group: GroupId, callback: WriteCallback, change: impl Fn(&mut Group)) {
         let mut inner = self.0.lock();
         change(inner.groups.entry(group).or_default());
-        if inner.holding {
+        if inner.is_holding {
             inner.callbacks.push_back(callback);
             return;
         }
@@ -138,7 +138,7 @@ impl GroupLog for MemoryLog {
         if let Some((index, last)) = gap(last, &entries) {
             return callback(Err(LogError::Gap { group, index, last }));
         }
-        if self.0.lock().full {
+        if self.0.lock().is_full {
             return callback(Err(LogError::Full));
         }
         self.change(group, callback, |group| {
@@ -179,7 +179,7 @@ impl GroupLog for MemoryLog {
 
     fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
         let inner = self.0.lock();
-        if inner.full || (inner.is_maintenance_only && purpose != WritePurpose::Maintenance) {
+        if inner.is_full || (inner.is_maintenance_only && purpose != WritePurpose::Maintenance) {
             Err(LogError::Full)
         } else {
             Ok(())

@@ -53,7 +53,7 @@ fn a_rejected_write_blocks_writes_until_a_trial_succeeds() {
     };
     assert_eq!(admitted(&space), 3);
     space.record_rejected_write(&"quota exceeded");
-    assert_eq!((admitted(&space), space.refusals()), (0, 1));
+    assert_eq!((admitted(&space), space.rejected_write_count()), (0, 1));
     fs::create_dir(&home).expect("created");
     until_admitted(&space);
     assert_eq!(fs::read_dir(&home).expect("readable").count(), 0);

@@ -92,14 +92,16 @@ fn open_and_check(
     options: &StateOptions,
     space: &Arc<DiskSpace>,
 ) -> Result<Checked, OpenRowsError> {
-    let rejections_before = space.refusals();
+    let rejections_before = space.rejected_write_count();
     try_to_open(dir, options, space).map_err(|failure| match failure {
         // sled reports arbitrary errors after a rejected write or while the disk fills up.
         Ok(RowError::Full) => {
             space.record_rejected_write(&"not enough disk space to open the state");
             OpenRowsError::Full
         },
-        _ if space.refusals() != rejections_before || space.is_exhausted() => OpenRowsError::Full,
+        _ if space.rejected_write_count() != rejections_before || space.is_exhausted() => {
+            OpenRowsError::Full
+        },
         Ok(error) => OpenRowsError::Broken(format!("{error:?}")),
         Err(panic) => OpenRowsError::Broken(panic),
     })

@@ -40,12 +40,12 @@ impl Pinned {
 
     /// Turns the next page of current rows into the pinned rows of the same key range. An empty page ends the shard.
     fn restore(&mut self, page: Vec<Row>) -> Vec<Row> {
-        let mut later = BTreeMap::new();
-        if let Some((last, _)) = page.last() {
-            self.after.clone_from(last);
-            later = self.saved.split_off(&[last.as_slice(), &[0]].concat());
+        let mut rows_after_page = BTreeMap::new();
+        if let Some((last_key, _)) = page.last() {
+            self.after.clone_from(last_key);
+            rows_after_page = self.saved.split_off(&[last_key.as_slice(), &[0]].concat());
         }
-        let mut rows = std::mem::replace(&mut self.saved, later);
+        let mut rows = std::mem::replace(&mut self.saved, rows_after_page);
         for (key, value) in page {
             rows.entry(key).or_insert(Some(value));
         }

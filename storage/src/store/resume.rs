@@ -85,7 +85,7 @@ impl StateStore {
 
     /// Adopts the recovered positions and returns the shards that lost rows.
     fn adopt_recovered(&self, recovered: Vec<Shard>) -> Vec<ShardId> {
-        let mut behind = Vec::new();
+        let mut lagging_shards = Vec::new();
         for (index, (shard, recovered)) in self.shards.iter().zip(recovered).enumerate() {
             let mut applied = shard.applied.lock();
             let mark: AppliedMark = recovered.applied.lock().mark.clone();
@@ -99,14 +99,14 @@ impl StateStore {
             }
             shard.buffer.write().clear();
             applied.reset(mark);
-            behind.push(self.id_at(index));
+            lagging_shards.push(self.id_at(index));
         }
 
         names::damaged(self.damaged().len());
         tracing::info!(
-            behind = behind.len(),
+            behind = lagging_shards.len(),
             "reopened the state store after a full disk"
         );
-        behind
+        lagging_shards
     }
 }

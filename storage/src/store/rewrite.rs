@@ -118,19 +118,19 @@ impl<'a> Rewrite<'a> {
         let options = &self.store.options;
         self.ensure_can_write(self.with_source(|source| Ok(source.size_bytes()))?)?;
         let dir = Directories::find(&options.dir)?.spare;
-        let mut copy = Rows::open(&dir, options.cache_bytes, &self.store.space)?;
+        let mut target = Rows::open(&dir, options.cache_bytes, &self.store.space)?;
         permissions::restrict_permissions(&dir)?;
         File::open(dir.join("conf"))?.sync_all()?;
         let state_dir = File::open(&options.dir)?;
         state_dir.sync_all()?;
 
-        self.copy_all(&copy)?;
-        self.verify(&copy)?;
+        self.copy_all(&target)?;
+        self.verify(&target)?;
 
-        let locks = self.pause_writes(&copy)?;
-        copy.sync_all()?;
+        let locks = self.pause_writes(&target)?;
+        target.sync_all()?;
         crash::point("state.rewrite.copied");
-        self.switch(&mut copy)?;
+        self.switch(&mut target)?;
         state_dir.sync_all()?;
         crash::point("state.rewrite.switched");
         drop(locks);
@@ -156,51 +156,51 @@ impl<'a> Rewrite<'a> {
         call(source.ok_or(RowError::Full)?)
     }
 
-    fn copy_all(&self, copy: &Rows) -> Result<(), RowError> {
+    fn copy_all(&self, target: &Rows) -> Result<(), RowError> {
         self.with_source(|source| {
             source.track_changes(true);
             Ok(())
         })?;
 
         let mut after = Vec::new();
-        let mut unsynced = 0;
+        let mut unsynced_bytes = 0;
         loop {
             self.ensure_can_write(0)?;
             let mut page = self.with_source(|source| source.scan(&[], Some(&after), PAGE))?;
             for (key, value) in &page {
-                copy.put(key, value)?;
-                unsynced += key.len() + value.len();
+                target.put(key, value)?;
+                unsynced_bytes += key.len() + value.len();
             }
-            if unsynced >= SYNC_BYTES {
-                self.copy_changes(copy)?;
-                copy.sync_all()?;
-                unsynced = 0;
+            if unsynced_bytes >= SYNC_BYTES {
+                self.copy_changes(target)?;
+                target.sync_all()?;
+                unsynced_bytes = 0;
             }
             match page.pop() {
-                Some((last, _)) => after = last,
+                Some((last_key, _)) => after = last_key,
                 None => return Ok(()),
             }
         }
     }
 
     /// Returns the number of rows that have changed since the last call.
-    fn copy_changes(&self, copy: &Rows) -> Result<usize, RowError> {
+    fn copy_changes(&self, target: &Rows) -> Result<usize, RowError> {
         let keys = self.with_source(Rows::take_changes)?;
         for key in &keys {
             match self.with_source(|source| source.get(key))? {
-                Some(value) => copy.put(key, &value)?,
-                None => copy.remove(key)?,
+                Some(value) => target.put(key, &value)?,
+                None => target.remove(key)?,
             }
         }
         Ok(keys.len())
     }
 
     /// Makes the copy equal to the source, until the caller drops the locks. Reads continue.
-    fn pause_writes(&self, copy: &Rows) -> Result<Vec<MutexGuard<'a, Applied>>, RowError> {
+    fn pause_writes(&self, target: &Rows) -> Result<Vec<MutexGuard<'a, Applied>>, RowError> {
         for _ in 0..PAUSE_ATTEMPTS {
             self.ensure_can_write(0)?;
-            copy.sync_all()?;
-            if self.copy_changes(copy)? > 8 * PAGE {
+            target.sync_all()?;
+            if self.copy_changes(target)? > 8 * PAGE {
                 continue;
             }
 
@@ -210,7 +210,7 @@ impl<'a> Rewrite<'a> {
                 .map(|shard| shard.applied.try_lock_until(deadline))
                 .collect();
             if let Some(locks) = locks {
-                self.copy_changes(copy)?;
+                self.copy_changes(target)?;
                 return Ok(locks);
             }
         }
@@ -218,14 +218,14 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Runs the startup check on the copy, and compares its digests with those of the source.
-    fn verify(&self, copy: &Rows) -> Result<(), RowError> {
-        let locks = self.pause_writes(copy)?;
+    fn verify(&self, target: &Rows) -> Result<(), RowError> {
+        let locks = self.pause_writes(target)?;
         let digests: Vec<_> = locks.iter().map(|applied| applied.mark.digest).collect();
         drop(locks);
 
         for (index, digest) in digests.into_iter().enumerate() {
             self.ensure_can_write(0)?;
-            if check(copy, self.store.id_at(index))?.digest != digest {
+            if check(target, self.store.id_at(index))?.digest != digest {
                 return Err(failure("the digest of the copy does not match"));
             }
         }
@@ -233,18 +233,18 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Exchanges the stores, so that `copy` becomes the old one. Writes must be paused.
-    fn switch(&self, copy: &mut Rows) -> Result<(), RowError> {
-        let busy = || failure("a slow read or sync prevented the switch to the copy");
-        let _switching = self
+    fn switch(&self, target: &mut Rows) -> Result<(), RowError> {
+        let busy_error = || failure("a slow read or sync prevented the switch to the copy");
+        let _switch_guard = self
             .store
             .switch_lock
             .try_write_for(4 * LOCK_TIMEOUT)
-            .ok_or_else(busy)?;
+            .ok_or_else(busy_error)?;
         let mut rows = self
             .store
             .rows
             .try_write_for(LOCK_TIMEOUT)
-            .ok_or_else(busy)?;
+            .ok_or_else(busy_error)?;
         let source = rows.as_mut().filter(|rows| !rows.is_stalled());
         let source = source.ok_or(RowError::Full)?;
         if !source.take_changes()?.is_empty() {
@@ -260,7 +260,7 @@ impl<'a> Rewrite<'a> {
             permissions::create(&temporary)?;
             fs::rename(temporary, marker)?;
         }
-        std::mem::swap(source, copy);
+        std::mem::swap(source, target);
         Ok(())
     }
 }

@@ -382,8 +382,8 @@ impl Drop for Rows {
         let Some(db) = self.db.take() else { return };
 
         let (sender, receiver) = mpsc::sync_channel::<()>(1);
-        let closer = thread::Builder::new().name("state-close".to_owned());
-        let closer = closer.spawn(move || {
+        let close_thread = thread::Builder::new().name("state-close".to_owned());
+        let close_thread = close_thread.spawn(move || {
             if is_stalled {
                 // Wakes the threads blocked on the rejected write, which keep the store open.
                 drop(flush(&db));
@@ -397,7 +397,8 @@ impl Drop for Rows {
         } else {
             CLOSE_TIMEOUT
         };
-        if closer.is_err() || receiver.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+        if close_thread.is_err() || receiver.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout)
+        {
             tracing::warn!(
                 "cannot close the state store: unwritten changes will be replayed from the Raft log"
             );

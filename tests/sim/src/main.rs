@@ -75,7 +75,7 @@ fn wait_for_report(result: &Receiver<trace::Report>) -> Result<trace::Report> {
         match result.recv_timeout(STALL_TIMEOUT) {
             Ok(report) => return Ok(report),
             Err(RecvTimeoutError::Timeout) => {
-                ensure!(trace::now() > before, "the run hangs at {before:?}")
+                ensure!(trace::now() > before, "the run hangs at {before:?}");
             },
             Err(RecvTimeoutError::Disconnected) => {
                 bail!("the run has panicked at {:?}", trace::now())

@@ -26,7 +26,7 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
         return Ok(());
     };
     let link = Link::new(one, other);
-    let [stays, leaves] = link.ends();
+    let [stays, leaves] = link.endpoints();
     let idle = clients::connect_idle(Arc::clone(&world.clients), leaves);
     let idle = world.run("an idle client connects", TIMEOUT, idle)?;
     if random() {

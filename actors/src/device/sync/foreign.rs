@@ -40,7 +40,7 @@ impl CommandContext<'_> {
     }
 
     /// Returns the writes that reject such a change and log the conflict.
-    pub(super) fn refusal(
+    pub(super) fn rejection_writes(
         &self,
         device: &DeviceId,
         link: &LinkedSite,
@@ -85,9 +85,9 @@ impl CommandContext<'_> {
             return Ok(Vec::new());
         };
 
-        if let Some(lost) = remote.to_write().filter(|_| remote.exists()) {
+        if let Some(lost_write) = remote.to_write().filter(|_| remote.exists()) {
             // Do not reveal the cloud's data to the site.
-            let kept = ConflictingWrite {
+            let kept_write = ConflictingWrite {
                 end: SyncSide::Cloud,
                 at,
                 value: Some("{}".to_owned()),
@@ -95,8 +95,8 @@ impl CommandContext<'_> {
             let conflict = FieldConflict {
                 member: String::new(),
                 why: reason,
-                kept,
-                lost,
+                kept: kept_write,
+                lost: lost_write,
             };
             changes.log_conflicts(item, vec![conflict])?;
         }

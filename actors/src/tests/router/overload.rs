@@ -157,7 +157,7 @@ async fn lapse(net: &TestCluster, span: Duration) {
         .shard_by_id(shard("d"))
         .expect("a shard");
     net.is_lapsed.store(true, Ordering::SeqCst);
-    let is_noticed = || of.lapse.is_recent(net.clock.tick(), Duration::ZERO);
+    let is_noticed = || of.lease_lapse.is_recent(net.clock.tick(), Duration::ZERO);
     eventually("the lapse is noticed", is_noticed).await;
     net.clock.advance(span);
     let_timers_fire().await;
@@ -176,7 +176,10 @@ async fn g7_a_grace_period_that_ends_in_a_long_lease_lapse_waits_for_the_gateway
         .local()
         .shard_by_id(shard("d"))
         .expect("a shard");
-    eventually("its end is noticed", || of.lapse.long_ended().is_some()).await;
+    eventually("its end is noticed", || {
+        of.lease_lapse.long_ended().is_some()
+    })
+    .await;
     net.clock.advance(Duration::from_secs(2));
     let_timers_fire().await;
     assert_eq!(net.presence(3, &all[0].0).await, Presence::Stale);

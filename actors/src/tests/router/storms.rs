@@ -67,9 +67,9 @@ async fn the_timers_of_a_lost_gateway_leave_permits_for_reconnects() {
         .advance(net.config.rules.grace + Duration::from_secs(1));
     let_timers_fire().await;
     assert!(
-        (1..1_000).contains(&net.ledger.held()),
+        (1..1_000).contains(&net.ledger.held_proposal_count()),
         "{}",
-        net.ledger.held()
+        net.ledger.held_proposal_count()
     );
 
     net.ledger.release();

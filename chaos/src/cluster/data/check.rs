@@ -64,7 +64,7 @@ pub(in crate::cluster) struct Finding {
 
 impl Finding {
     /// Returns the reason if the check proves nothing.
-    pub(in crate::cluster) fn void(&self) -> Option<String> {
+    pub(in crate::cluster) fn inconclusive_reason(&self) -> Option<String> {
         let name = self.kind.name();
         (self.exposed <= self.allowed_losses)
             .then(|| format!("no {name} from before the end of the last fault were checked"))
@@ -179,7 +179,7 @@ mod tests {
         let faults = kinds.map(|kind| fault(kind, 10, 0));
         for kind in DataKind::ALL {
             let complete = check(kind, &["a", "b", "c"], &faults);
-            assert!(complete.lost.is_empty() && complete.void().is_none());
+            assert!(complete.lost.is_empty() && complete.inconclusive_reason().is_none());
             let lost = check(kind, &["a", "c"], &faults).lost;
             assert!(lost.len() == 1 && lost[0].contains("lost b"), "{lost:?}");
         }
@@ -189,11 +189,15 @@ mod tests {
     fn a_check_is_void_unless_a_write_had_to_survive_a_fault() {
         let (kind, kill) = (DataKind::Sample, [fault(Kind::KillOwner, 5, 0)]);
         let idle = compare(kind, &Writes::new(), &BTreeSet::new(), &kill, false);
-        assert!(idle.void().is_some());
-        assert!(check(kind, &["a", "b"], &kill).void().is_some());
+        assert!(idle.inconclusive_reason().is_some());
+        assert!(
+            check(kind, &["a", "b"], &kill)
+                .inconclusive_reason()
+                .is_some()
+        );
         assert!(
             check(kind, &[], &[fault(Kind::LoseNode, 20, 0)])
-                .void()
+                .inconclusive_reason()
                 .is_some()
         );
     }

@@ -43,7 +43,7 @@ impl Webhook {
             listeners.push(net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?);
         }
 
-        let this = Self {
+        let webhook = Self {
             address: listeners.first().context("no node")?.local_addr()?,
             state: Arc::default(),
         };
@@ -51,14 +51,14 @@ impl Webhook {
         for listener in listeners {
             listener.set_nonblocking(true)?;
             let listener = TcpListener::from_std(listener)?;
-            let this = this.clone();
+            let webhook = webhook.clone();
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(this.clone().serve(BufReader::new(stream)));
+                    tokio::spawn(webhook.clone().serve(BufReader::new(stream)));
                 }
             });
         }
-        Ok(this)
+        Ok(webhook)
     }
 
     pub(super) fn url(&self) -> String {

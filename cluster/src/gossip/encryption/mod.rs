@@ -87,7 +87,7 @@ struct Sender {
 /// Encrypts outgoing packets and decrypts incoming ones.
 pub(super) struct PacketCipher {
     cluster: String,
-    me: NodeId,
+    node_id: NodeId,
     instance: SenderInstance,
     keys: Keys,
     own_key: (u32, LessSafeKey),
@@ -101,7 +101,12 @@ pub(super) struct PacketCipher {
 pub struct RngError;
 
 impl PacketCipher {
-    pub(super) fn new(cluster: &str, me: NodeId, boot: Boot, keys: Keys) -> Result<Self, RngError> {
+    pub(super) fn new(
+        cluster: &str,
+        node_id: NodeId,
+        boot: Boot,
+        keys: Keys,
+    ) -> Result<Self, RngError> {
         let mut salt = [0; 8];
         SystemRandom::new()
             .fill(&mut salt)
@@ -111,11 +116,11 @@ impl PacketCipher {
             boot,
             salt: u64::from_be_bytes(salt),
         };
-        let key = own_key(cluster, me, instance, &keys).ok_or(RngError)?;
+        let key = own_key(cluster, node_id, instance, &keys).ok_or(RngError)?;
 
         Ok(Self {
             cluster: cluster.to_owned(),
-            me,
+            node_id,
             instance,
             keys,
             own_key: key,
@@ -126,7 +131,7 @@ impl PacketCipher {
 
     /// Replaces the keys. The packet counter continues, so returning to an old key reuses no nonce.
     pub(super) fn set_keys(&mut self, keys: Keys) {
-        if let Some(key) = own_key(&self.cluster, self.me, self.instance, &keys) {
+        if let Some(key) = own_key(&self.cluster, self.node_id, self.instance, &keys) {
             self.own_key = key;
             self.keys = keys;
         }
@@ -138,7 +143,7 @@ impl PacketCipher {
         let header = PacketHeader {
             key_id: self.own_key.0,
             cluster: tag(&self.cluster),
-            sender: self.me,
+            sender: self.node_id,
             instance: self.instance,
             number: self.packet_number,
         }
@@ -180,7 +185,7 @@ impl PacketCipher {
             .map_err(|_unspecified| PacketError::Forged)?;
 
         // The header is authenticated from here on.
-        if header.sender == self.me {
+        if header.sender == self.node_id {
             return Err(PacketError::Mirrored);
         }
         self.remember(&header, now)?;
@@ -246,28 +251,28 @@ impl PacketHeader {
     }
 
     fn parse(mut bytes: &[u8]) -> Result<Self, PacketError> {
-        let [format] = word(&mut bytes)?;
+        let [format] = take_array(&mut bytes)?;
         if format != FORMAT {
             return Err(PacketError::Format);
         }
 
         Ok(Self {
-            key_id: u32::from_be_bytes(word(&mut bytes)?),
-            cluster: u32::from_be_bytes(word(&mut bytes)?),
-            sender: NodeId(u64::from_be_bytes(word(&mut bytes)?)),
+            key_id: u32::from_be_bytes(take_array(&mut bytes)?),
+            cluster: u32::from_be_bytes(take_array(&mut bytes)?),
+            sender: NodeId(u64::from_be_bytes(take_array(&mut bytes)?)),
             instance: SenderInstance {
-                boot: Boot(u64::from_be_bytes(word(&mut bytes)?)),
-                salt: u64::from_be_bytes(word(&mut bytes)?),
+                boot: Boot(u64::from_be_bytes(take_array(&mut bytes)?)),
+                salt: u64::from_be_bytes(take_array(&mut bytes)?),
             },
-            number: u64::from_be_bytes(word(&mut bytes)?),
+            number: u64::from_be_bytes(take_array(&mut bytes)?),
         })
     }
 }
 
-fn word<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], PacketError> {
-    let (word, rest) = bytes.split_first_chunk().ok_or(PacketError::Size)?;
+fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], PacketError> {
+    let (array, rest) = bytes.split_first_chunk().ok_or(PacketError::Size)?;
     *bytes = rest;
-    Ok(*word)
+    Ok(*array)
 }
 
 /// Distinguishes clusters for metrics. Authentication uses the full ID.
@@ -284,12 +289,12 @@ fn nonce(number: u64) -> Nonce {
 
 fn own_key(
     cluster: &str,
-    me: NodeId,
+    node_id: NodeId,
     instance: SenderInstance,
     keys: &Keys,
 ) -> Option<(u32, LessSafeKey)> {
     let (id, secret) = keys.current();
-    Some((id, derive_key(cluster, me, instance, secret)?))
+    Some((id, derive_key(cluster, node_id, instance, secret)?))
 }
 
 fn derive_key(

@@ -14,7 +14,7 @@ async fn start(node: u64, seeds: Vec<String>) -> Gossip {
 
 async fn start_at(node: u64, seeds: Vec<String>, any: SocketAddr) -> Gossip {
     Gossip::start(GossipConfig {
-        me: Identity {
+        identity: Identity {
             node: NodeId(node),
             boot: Boot(1),
             renewals: 0,

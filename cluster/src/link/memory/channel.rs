@@ -95,7 +95,7 @@ impl MemoryConnection {
         Ok(receiver)
     }
 
-    pub(super) fn notice(&self, service: Service, body: Bytes) -> Result<(), PeerError> {
+    pub(super) fn send_notification(&self, service: Service, body: Bytes) -> Result<(), PeerError> {
         self.send(service, body, None)
     }
 
@@ -150,18 +150,22 @@ impl DeliveryTask {
             _ = broken.wait_for(|broken| *broken) => {},
             () = async {
                 while let Some(item) = receiver.recv().await {
-                    self.carry(item).await;
+                    self.deliver_item(item).await;
                 }
             } => {},
         }
     }
 
-    async fn carry(&self, item: Item) {
+    async fn deliver_item(&self, item: Item) {
         let size = item.body.len();
-        travel(&self.shared, (self.from, self.to.node), item.sent_at).await;
+        simulate_latency(&self.shared, (self.from, self.to.node), item.sent_at).await;
         match item.request {
             Some((timeout, sender)) => self.deliver_request(item.body, timeout, sender).await,
-            None => drop(self.to.dispatch.notice(self.from, self.service, item.body)),
+            None => drop(self.to.dispatch.dispatch_notification(
+                self.from,
+                self.service,
+                item.body,
+            )),
         }
         self.bytes.fetch_sub(size, Ordering::Relaxed);
     }
@@ -214,7 +218,7 @@ impl DeliveryTask {
                 tokio::select! {
                     biased;
                     _ = broken.wait_for(|broken| *broken) => {},
-                    () = travel(&shared, route, sent_at) => drop(sender.send(result(node, outcome))),
+                    () = simulate_latency(&shared, route, sent_at) => drop(sender.send(result(node, outcome))),
                 }
                 drop(permit);
             };
@@ -248,7 +252,7 @@ fn result(node: NodeId, outcome: Outcome) -> Result<Bytes, PeerError> {
 }
 
 /// Waits for the simulated latency, and for as long as the route is cut.
-async fn travel(shared: &Weak<Shared>, route: Route, sent_at: Instant) {
+async fn simulate_latency(shared: &Weak<Shared>, route: Route, sent_at: Instant) {
     loop {
         let Some(strong) = shared.upgrade() else {
             return;

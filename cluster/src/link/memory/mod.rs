@@ -176,9 +176,9 @@ impl MemoryNet {
 
 impl Shared {
     /// Updates the links and schedules timeouts for blocked routes.
-    fn settle(this: &Arc<Self>, net: &mut Net) {
-        for scheduled in net.settle(this) {
-            let shared = Arc::downgrade(this);
+    fn settle(self_arc: &Arc<Self>, net: &mut Net) {
+        for scheduled in net.settle(self_arc) {
+            let shared = Arc::downgrade(self_arc);
             drop(tokio::spawn(Self::fire_timeout(shared, scheduled)));
         }
         net.publish();
@@ -260,7 +260,7 @@ impl Transport for MemoryTransport {
 
     fn notify(&self, to: NodeId, service: Service, body: Bytes) -> Result<(), PeerError> {
         self.fits(to, &body)?;
-        self.line(to)?.notice(service, body)
+        self.line(to)?.send_notification(service, body)
     }
 
     fn peers(&self) -> watch::Receiver<Vec<Peer>> {

@@ -32,7 +32,7 @@ pub(super) struct Net {
 struct Link {
     connection: Option<Arc<MemoryConnection>>,
     boot: Option<Boot>,
-    reach: Reachability,
+    reachability: Reachability,
     /// The pending timeout. Scheduling another cancels it.
     pending_timeout: Option<TimeoutKind>,
     generation: u64,
@@ -61,7 +61,7 @@ impl Default for Link {
         Self {
             connection: None,
             boot: None,
-            reach: Reachability::Unreachable,
+            reachability: Reachability::Unreachable,
             pending_timeout: None,
             generation: 0,
         }
@@ -98,7 +98,7 @@ impl Link {
         if let Some(connection) = self.connection.take() {
             connection.break_off();
         }
-        self.reach = self.reach.max(Reachability::Unreachable);
+        self.reachability = self.reachability.max(Reachability::Unreachable);
     }
 }
 
@@ -158,7 +158,7 @@ impl Net {
                         if link.connection.is_none() {
                             link.connection = Some(MemoryConnection::new(shared, instance, peer));
                             link.boot = Some(peer.boot);
-                            link.reach = Reachability::Connected;
+                            link.reachability = Reachability::Connected;
                         }
                         link.forget_plan();
                         None
@@ -166,7 +166,7 @@ impl Net {
                     (Some(_), false) if link.connection.is_some() => {
                         link.plan(route, TimeoutKind::Silent, shared.timing.silence_timeout)
                     },
-                    _ if link.reach == Reachability::Gone => None,
+                    _ if link.reachability == Reachability::Gone => None,
                     (None, true) => {
                         link.plan(route, TimeoutKind::Gone, shared.timing.gone_after_refused)
                     },
@@ -188,7 +188,7 @@ impl Net {
         link.forget_plan();
         match scheduled.kind {
             TimeoutKind::Silent => link.break_off(),
-            TimeoutKind::Gone => link.reach = Reachability::Gone,
+            TimeoutKind::Gone => link.reachability = Reachability::Gone,
         }
     }
 
@@ -202,7 +202,8 @@ impl Net {
                     Peer {
                         node: *to,
                         boot: link.and_then(|link| link.boot),
-                        reachability: link.map_or(Reachability::Unreachable, |link| link.reach),
+                        reachability: link
+                            .map_or(Reachability::Unreachable, |link| link.reachability),
                     }
                 })
                 .collect();

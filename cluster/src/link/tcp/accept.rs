@@ -195,13 +195,13 @@ fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(
         Ok(_) => {},
     }
 
-    if hello.to != shared.me {
+    if hello.to != shared.node_id {
         return reject_identity(format!(
             "the peer expects node {}, but this is node {}",
-            hello.to, shared.me
+            hello.to, shared.node_id
         ));
     }
-    if hello.from == shared.me {
+    if hello.from == shared.node_id {
         return reject_identity("the peer has this node's own ID".to_owned());
     }
 
@@ -227,20 +227,20 @@ async fn serve_on_work_runtime(shared: Arc<Shared>, mut stream: TlsStream<Socket
 /// Sends the welcome and serves the peer. A peer with a rolled-back disk is accepted too, because
 /// [`crate::rollback_guard`] keeps it from voting.
 async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hello) {
-    let welcome = Welcome {
+    let hello_reply = Welcome {
         version: shared.versions.common(hello.versions).unwrap_or_default(),
         boot: shared.boot,
         nonce: shared.nonce,
         window: u32::try_from(shared.limits.requests_max).unwrap_or(u32::MAX),
         software: shared.software.clone(),
     };
-    let welcome = Reply::Welcome(welcome).encode();
+    let hello_reply = Reply::Welcome(hello_reply).encode();
 
     let slot = InboundSlot::take(shared, hello.from, hello.lane).await;
     if shared.banned.read().contains(&hello.from) {
         return;
     }
-    if handshake::write(&mut stream, &welcome).await.is_err() {
+    if handshake::write(&mut stream, &hello_reply).await.is_err() {
         return;
     }
 

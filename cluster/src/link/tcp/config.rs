@@ -15,7 +15,7 @@ use super::super::{
 /// Configuration of the TCP transport.
 pub struct TcpConfig {
     /// This node.
-    pub me: NodeId,
+    pub node_id: NodeId,
     pub boot: Boot,
     pub bind: SocketAddr,
     /// Fallback addresses (`host:port`) for members that are not at their listed address.
@@ -40,14 +40,14 @@ pub struct TcpConfig {
 
 impl TcpConfig {
     pub fn new(
-        me: NodeId,
+        node_id: NodeId,
         boot: Boot,
         bind: SocketAddr,
         cluster_id: String,
         credentials: Credentials,
     ) -> Self {
         Self {
-            me,
+            node_id,
             boot,
             bind,
             seeds: Vec::new(),

@@ -254,7 +254,7 @@ impl<'a> ConnectionIo<'a> {
             }
 
             bytes += buffer.len() + body.len();
-            self.meters.wrote(2);
+            self.meters.count_writes(2);
             writer.write_all(buffer).await?;
             buffer.clear();
             for chunk in body.chunks(WRITE_BYTES) {
@@ -267,7 +267,7 @@ impl<'a> ConnectionIo<'a> {
 
         if !buffer.is_empty() {
             bytes += buffer.len();
-            self.meters.wrote(1);
+            self.meters.count_writes(1);
             writer.write_all(buffer).await?;
         }
         buffer.clear();
@@ -338,26 +338,26 @@ fn next_multiple(origin: Instant, interval: Duration, now: Instant) -> Instant {
 /// Shared handle to a connection.
 pub(super) struct Conn {
     pub(super) outbox: Outbox,
-    cut: tokio::sync::watch::Sender<Option<&'static str>>,
+    close_signal: tokio::sync::watch::Sender<Option<&'static str>>,
 }
 
 impl Conn {
     pub(super) fn new(outbox: Outbox) -> Arc<Self> {
         Arc::new(Self {
             outbox,
-            cut: tokio::sync::watch::Sender::new(None),
+            close_signal: tokio::sync::watch::Sender::new(None),
         })
     }
 
     /// Closes the connection locally.
     pub(super) fn cut(&self, reason: &'static str) {
-        self.cut.send_replace(Some(reason));
+        self.close_signal.send_replace(Some(reason));
     }
 
     /// Waits until the connection is closed locally.
     pub(super) async fn wait_for_cut(&self) -> CloseReason {
-        let mut cut = self.cut.subscribe();
-        let reason = match cut.wait_for(Option::is_some).await {
+        let mut close_signal = self.close_signal.subscribe();
+        let reason = match close_signal.wait_for(Option::is_some).await {
             Ok(reason) => *reason,
             Err(_) => None,
         };

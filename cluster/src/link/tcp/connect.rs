@@ -185,7 +185,7 @@ async fn dial_handshake(
     let hello = Hello {
         versions: shared.versions,
         cluster: shared.cluster_id.clone(),
-        from: shared.me,
+        from: shared.node_id,
         to: peer.node,
         boot: shared.boot,
         nonce: shared.nonce,
@@ -194,7 +194,7 @@ async fn dial_handshake(
         address: *shared.address.read(),
         election_timeout: Some(shared.election_timeout),
     };
-    let malformed = || {
+    let protocol_error = || {
         DialError::Rejected(
             RejectReason::Rubbish,
             "the peer does not use the cluster link protocol".to_owned(),
@@ -206,18 +206,18 @@ async fn dial_handshake(
         .map_err(|error| classify_tls_error(&error))?;
     let reply = handshake::read(&mut stream).await;
     let reply = reply.map_err(|error| classify_tls_error(&error))?;
-    let reply = reply.and_then(Reply::decode).ok_or_else(malformed)?;
+    let reply = reply.and_then(Reply::decode).ok_or_else(protocol_error)?;
 
     match reply {
-        Reply::Welcome(welcome) => {
+        Reply::Welcome(hello_reply) => {
             let supported = shared.versions.min..=shared.versions.max;
-            if !supported.contains(&welcome.version) {
-                return Err(malformed());
+            if !supported.contains(&hello_reply.version) {
+                return Err(protocol_error());
             }
-            if let Some(reason) = shared.too_old(&welcome.software) {
+            if let Some(reason) = shared.too_old(&hello_reply.software) {
                 return Err(DialError::Rejected(RejectReason::Version, reason));
             }
-            Ok((stream, welcome))
+            Ok((stream, hello_reply))
         },
         Reply::Refused {
             why: reason,

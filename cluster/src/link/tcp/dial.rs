@@ -60,7 +60,7 @@ pub(super) async fn maintain_link(shared: Arc<Shared>, peer: Arc<Remote>) {
     let mut phase = shared.phase();
     tokio::select! {
         () = run_control_lane(&shared, &peer) => {},
-        () = peer.left() => {},
+        () = peer.wait_until_dropped() => {},
         _ = phase.wait_for(|phase| *phase == Phase::Stopped) => {},
     }
 }
@@ -77,10 +77,10 @@ async fn run_control_lane(shared: &Arc<Shared>, peer: &Arc<Remote>) {
         };
 
         let backoff = match result {
-            Ok((stream, welcome)) => {
+            Ok((stream, hello_reply)) => {
                 let connected_at = Instant::now();
                 last_logged = None;
-                Box::pin(link(shared, peer, stream, welcome)).await;
+                Box::pin(link(shared, peer, stream, hello_reply)).await;
                 attempt = if connected_at.elapsed() > STABLE_AFTER {
                     0
                 } else {
@@ -88,11 +88,11 @@ async fn run_control_lane(shared: &Arc<Shared>, peer: &Arc<Remote>) {
                 };
                 RECONNECT_BACKOFF
             },
-            Err(failure) => {
+            Err(error) => {
                 attempt += 1;
-                let is_refused = matches!(failure, DialError::Refused(_));
+                let is_refused = matches!(error, DialError::Refused(_));
                 peer.failed(is_refused);
-                shared.report_dial_error(peer.node, failure, &mut last_logged);
+                shared.report_dial_error(peer.node, error, &mut last_logged);
                 // Gateways can retry slowly, because a restarted node dials them.
                 let is_urgent = shared.fast_detection.load(Ordering::Relaxed);
                 if is_refused && is_urgent {
@@ -121,21 +121,21 @@ async fn link(
     shared: &Arc<Shared>,
     peer: &Arc<Remote>,
     stream: TlsStream<TcpStream>,
-    welcome: Welcome,
+    hello_reply: Welcome,
 ) {
-    let instance = (welcome.boot, welcome.nonce);
+    let instance = (hello_reply.boot, hello_reply.nonce);
     let mut lanes = JoinSet::new();
     for lane in [Lane::Work, Lane::Bulk] {
         let task = run_secondary_lane(Arc::clone(shared), Arc::clone(peer), lane, instance);
         lanes.spawn_on(critical("link_lane", task), &shared.work_runtime);
     }
 
-    shared.meters.ups.increment(1);
-    info!(peer = %peer.node, boot = welcome.boot.0, version = welcome.version,
-        software = welcome.software, "connected to peer");
+    shared.meters.links_established.increment(1);
+    info!(peer = %peer.node, boot = hello_reply.boot.0, version = hello_reply.version,
+        software = hello_reply.software, "connected to peer");
 
     peer.set_linked(stream.get_ref().0.peer_addr().ok());
-    let close_reason = run_connection(shared, peer, Lane::Control, stream, welcome).await;
+    let close_reason = run_connection(shared, peer, Lane::Control, stream, hello_reply).await;
     peer.set_linked(None);
     lanes.shutdown().await;
 
@@ -158,16 +158,16 @@ async fn run_secondary_lane(
     let mut last_logged = None;
     loop {
         match Box::pin(dial(&shared, &peer, lane)).await {
-            Ok((_, welcome)) if (welcome.boot, welcome.nonce) != instance => {
+            Ok((_, hello_reply)) if (hello_reply.boot, hello_reply.nonce) != instance => {
                 peer.cut("the peer restarted");
             },
-            Ok((stream, welcome)) => {
+            Ok((stream, hello_reply)) => {
                 attempt = 0;
                 last_logged = None;
-                let close_reason = run_connection(&shared, &peer, lane, stream, welcome).await;
+                let close_reason = run_connection(&shared, &peer, lane, stream, hello_reply).await;
                 debug!(peer = %peer.node, lane = lane.name(), reason = %close_reason, "a lane is down");
             },
-            Err(failure) => shared.report_dial_error(peer.node, failure, &mut last_logged),
+            Err(error) => shared.report_dial_error(peer.node, error, &mut last_logged),
         }
 
         sleep(delay(RECONNECT_BACKOFF, attempt)).await;
@@ -195,10 +195,10 @@ async fn run_connection(
     peer: &Remote,
     lane: Lane,
     stream: TlsStream<TcpStream>,
-    welcome: Welcome,
+    hello_reply: Welcome,
 ) -> CloseReason {
     let limits = &shared.limits;
-    let window = usize::try_from(welcome.window).unwrap_or(usize::MAX);
+    let window = usize::try_from(hello_reply.window).unwrap_or(usize::MAX);
     let window = window.clamp(1, limits.requests_max);
     let outbox = Outbox::new(peer.node, *limits, window, Arc::clone(&shared.meters));
     let conn = Conn::new(outbox);
@@ -209,9 +209,9 @@ async fn run_connection(
         conn: Arc::clone(&conn),
         close_reason: CloseReason::Cut("stopping"),
     };
-    peer.up(lane, welcome.boot, &conn);
+    peer.up(lane, hello_reply.boot, &conn);
 
-    let release = Release::parse(&welcome.software).unwrap_or(Release::FIRST);
+    let release = Release::parse(&hello_reply.software).unwrap_or(Release::FIRST);
     let idle_interval = if release > Release::FIRST {
         SLOW_PING
     } else {
@@ -245,11 +245,11 @@ async fn run_connection(
             | Frame::Pong(_)
             | Frame::Goaway(_) => false,
         };
-        let unsolicited = || CloseReason::Protocol("a response without a request".to_owned());
+        let unsolicited_error = || CloseReason::Protocol("a response without a request".to_owned());
         let result = if is_expected {
             Ok(())
         } else {
-            Err(unsolicited())
+            Err(unsolicited_error())
         };
         std::future::ready(result)
     };

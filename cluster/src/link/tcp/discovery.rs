@@ -81,7 +81,7 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
                 .remotes
                 .read()
                 .values()
-                .any(|peer| peer.occupies(socket))
+                .any(|peer| peer.is_linked_at_listed_address(socket))
             {
                 continue;
             }
@@ -91,7 +91,7 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
             )
             .await;
             match result {
-                Ok(Ok(node)) => found(shared, node, socket),
+                Ok(Ok(node)) => record_discovered_peer(shared, node, socket),
                 Ok(Err(error)) => debug!(%socket, %error, "no node answers at this seed"),
                 Err(_elapsed) => debug!(%socket, "no answer at this seed in time"),
             }
@@ -130,7 +130,7 @@ async fn identify_node(shared: &Shared, socket: SocketAddr) -> std::io::Result<N
     Ok(node)
 }
 
-fn found(shared: &Shared, node: NodeId, socket: SocketAddr) {
+fn record_discovered_peer(shared: &Shared, node: NodeId, socket: SocketAddr) {
     if let Ok(remote) = shared.remote(node)
         && remote.found_at(socket)
     {

@@ -9,25 +9,25 @@ use super::{super::Timing, handshake::Lane};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailureDetector {
     boot: Option<Boot>,
-    up: [bool; Lane::ALL.len()],
+    is_lane_up: [bool; Lane::ALL.len()],
     /// Time at which the control lane went down.
     down_since: Instant,
     /// The peer closed the last link, as opposed to a timeout.
     was_reset: bool,
     /// Start of the current run of refused connections.
     refused_since: Option<Instant>,
-    gone: bool,
+    is_gone: bool,
 }
 
 impl FailureDetector {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             boot: None,
-            up: [false; Lane::ALL.len()],
+            is_lane_up: [false; Lane::ALL.len()],
             down_since: now,
             was_reset: false,
             refused_since: None,
-            gone: false,
+            is_gone: false,
         }
     }
 
@@ -45,7 +45,7 @@ impl FailureDetector {
         self.boot = Some(boot);
         self.set(lane, true);
         self.refused_since = None;
-        self.gone = false;
+        self.is_gone = false;
     }
 
     /// Records that a lane is down. `reset` means that the peer closed it.
@@ -74,7 +74,7 @@ impl FailureDetector {
             return false;
         }
         self.boot = Some(boot);
-        self.gone = false;
+        self.is_gone = false;
         self.was_reset = false;
         self.refused_since = None;
         if !self.is_up(Lane::Control) {
@@ -84,14 +84,14 @@ impl FailureDetector {
     }
 
     /// Returns the reachability. A peer stays gone until it reconnects or restarts.
-    pub(super) fn reach(&mut self, timing: &Timing, now: Instant) -> Reachability {
-        if self.up.iter().all(|up| *up) {
+    pub(super) fn update_reachability(&mut self, timing: &Timing, now: Instant) -> Reachability {
+        if self.is_lane_up.iter().all(|is_up| *is_up) {
             return Reachability::Connected;
         }
         if !self.is_up(Lane::Control) && self.gone_at(timing) <= now {
-            self.gone = true;
+            self.is_gone = true;
         }
-        if self.gone {
+        if self.is_gone {
             Reachability::Gone
         } else {
             Reachability::Unreachable
@@ -100,7 +100,7 @@ impl FailureDetector {
 
     /// The time at which the peer becomes gone without further events.
     pub(super) fn changes_at(&self, timing: &Timing) -> Option<Instant> {
-        let is_pending = !self.gone && !self.is_up(Lane::Control);
+        let is_pending = !self.is_gone && !self.is_up(Lane::Control);
         is_pending.then(|| self.gone_at(timing))
     }
 
@@ -115,11 +115,14 @@ impl FailureDetector {
     }
 
     fn is_up(&self, lane: Lane) -> bool {
-        self.up.get(lane as usize - 1).copied().unwrap_or(false)
+        self.is_lane_up
+            .get(lane as usize - 1)
+            .copied()
+            .unwrap_or(false)
     }
 
     fn set(&mut self, lane: Lane, up: bool) {
-        if let Some(slot) = self.up.get_mut(lane as usize - 1) {
+        if let Some(slot) = self.is_lane_up.get_mut(lane as usize - 1) {
             *slot = up;
         }
     }
@@ -149,13 +152,13 @@ mod tests {
         peer.up(Lane::Control, Boot(1));
         peer.up(Lane::Work, Boot(1));
         assert_eq!(
-            peer.reach(&timing, after(start, 60_000)),
+            peer.update_reachability(&timing, after(start, 60_000)),
             Reachability::Unreachable
         );
         assert_eq!(peer.changes_at(&timing), None);
         peer.up(Lane::Bulk, Boot(1));
         assert_eq!(
-            peer.reach(&timing, after(start, 60_000)),
+            peer.update_reachability(&timing, after(start, 60_000)),
             Reachability::Connected
         );
     }
@@ -169,27 +172,33 @@ mod tests {
         peer.down(Lane::Control, false, start);
         peer.failed(true, start);
         assert_eq!(
-            peer.reach(&timing, after(start, 2999)),
+            peer.update_reachability(&timing, after(start, 2999)),
             Reachability::Unreachable
         );
         assert_eq!(peer.changes_at(&timing), Some(after(start, 3000)));
-        assert_eq!(peer.reach(&timing, after(start, 3000)), Reachability::Gone);
+        assert_eq!(
+            peer.update_reachability(&timing, after(start, 3000)),
+            Reachability::Gone
+        );
 
         up(&mut peer, 1);
         peer.down(Lane::Control, true, start);
         assert_eq!(
-            peer.reach(&timing, after(start, 2999)),
+            peer.update_reachability(&timing, after(start, 2999)),
             Reachability::Unreachable
         );
         peer.failed(true, after(start, 100));
         peer.failed(true, after(start, 300));
         assert_eq!(
-            peer.reach(&timing, after(start, 599)),
+            peer.update_reachability(&timing, after(start, 599)),
             Reachability::Unreachable
         );
-        assert_eq!(peer.reach(&timing, after(start, 600)), Reachability::Gone);
+        assert_eq!(
+            peer.update_reachability(&timing, after(start, 600)),
+            Reachability::Gone
+        );
         peer.failed(false, after(start, 700));
-        let still = peer.reach(&timing, after(start, 700));
+        let still = peer.update_reachability(&timing, after(start, 700));
         assert_eq!(still, Reachability::Gone, "gone until it reconnects");
     }
 
@@ -198,14 +207,20 @@ mod tests {
         let timing = Timing::default();
         let start = Instant::now();
         let mut peer = FailureDetector::new(start);
-        assert_eq!(peer.reach(&timing, after(start, 3000)), Reachability::Gone);
+        assert_eq!(
+            peer.update_reachability(&timing, after(start, 3000)),
+            Reachability::Gone
+        );
         assert!(peer.observe_boot(Boot(2), after(start, 4000)));
         assert!(!peer.observe_boot(Boot(2), after(start, 4000)));
         assert_eq!(
-            peer.reach(&timing, after(start, 4001)),
+            peer.update_reachability(&timing, after(start, 4001)),
             Reachability::Unreachable
         );
         assert_eq!(peer.boot(), Some(Boot(2)));
-        assert_eq!(peer.reach(&timing, after(start, 7000)), Reachability::Gone);
+        assert_eq!(
+            peer.update_reachability(&timing, after(start, 7000)),
+            Reachability::Gone
+        );
     }
 }

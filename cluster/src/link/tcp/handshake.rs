@@ -172,16 +172,16 @@ impl Hello {
 impl Reply {
     pub(super) fn encode(&self) -> Vec<u8> {
         packet(|out| match self {
-            Self::Welcome(welcome) => {
+            Self::Welcome(hello_reply) => {
                 out.put_u8(1);
-                out.put_u16_le(welcome.version);
-                out.put_u64_le(welcome.boot.0);
-                out.put_u64_le(welcome.nonce);
-                out.put_u32_le(welcome.window);
+                out.put_u16_le(hello_reply.version);
+                out.put_u64_le(hello_reply.boot.0);
+                out.put_u64_le(hello_reply.nonce);
+                out.put_u32_le(hello_reply.window);
                 // Reserved. Release 0.1.0 reads a disk rollback flag here, which the rollback guard
                 // has replaced.
                 out.put_u8(0);
-                put_text(out, &welcome.software);
+                put_text(out, &hello_reply.software);
             },
             Self::Refused {
                 why: reason,

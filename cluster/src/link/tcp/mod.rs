@@ -118,7 +118,7 @@ impl TcpTransport {
 
         let mut remotes = self.shared.remotes.write();
         let banned = self.shared.banned.read();
-        let is_peer = |node: &NodeId| *node != self.shared.me && !banned.contains(node);
+        let is_peer = |node: &NodeId| *node != self.shared.node_id && !banned.contains(node);
         remotes.retain(|node, remote| {
             let is_listed = address_book.contains_key(node) && is_peer(node);
             if !is_listed {
@@ -190,8 +190,8 @@ impl TcpTransport {
     }
 
     /// Number of inbound and outbound connections that failed for `reason`.
-    pub fn refusals(&self, reason: RejectReason) -> u64 {
-        self.shared.meters.refusals(reason)
+    pub fn rejection_count(&self, reason: RejectReason) -> u64 {
+        self.shared.meters.rejection_count(reason)
     }
 
     /// Sends `Goaway` to all peers, closes all connections and waits for the tasks to exit.
@@ -224,7 +224,7 @@ impl Drop for TcpTransport {
 
 impl Transport for TcpTransport {
     fn me(&self) -> NodeId {
-        self.shared.me
+        self.shared.node_id
     }
 
     fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
@@ -260,7 +260,7 @@ impl Transport for TcpTransport {
     fn notify(&self, to: NodeId, service: Service, body: Bytes) -> Result<(), PeerError> {
         super::check_body_size(&self.shared.limits, to, &body)?;
         let conn = self.shared.remote(to)?.conn(Lane::for_service(service))?;
-        conn.outbox.notice(service, body)
+        conn.outbox.queue_notification(service, body)
     }
 
     fn peers(&self) -> watch::Receiver<Vec<Peer>> {

@@ -122,7 +122,11 @@ impl Outbox {
     }
 
     /// Queues a notice.
-    pub(super) fn notice(&self, service: Service, body: Bytes) -> Result<(), PeerError> {
+    pub(super) fn queue_notification(
+        &self,
+        service: Service,
+        body: Bytes,
+    ) -> Result<(), PeerError> {
         let frame = Frame::Notice { service, body };
         self.queue(&mut self.state.lock(), service, frame, None)
     }

@@ -102,7 +102,7 @@ impl Remote {
 
     /// Returns `true` if the peer is connected at this listed address, so no other node can be
     /// there. A discovered address may be a load balancer.
-    pub(super) fn occupies(&self, socket: SocketAddr) -> bool {
+    pub(super) fn is_linked_at_listed_address(&self, socket: SocketAddr) -> bool {
         *self.link_address.lock() == Some(socket) && *self.discovered.lock() != Some(socket)
     }
 
@@ -122,7 +122,7 @@ impl Remote {
     }
 
     /// Waits until the peer leaves the address book.
-    pub(super) async fn left(&self) {
+    pub(super) async fn wait_until_dropped(&self) {
         drop(
             self.dropped
                 .subscribe()
@@ -225,7 +225,7 @@ impl Remote {
         let mut detector = self.detector.lock();
         let peer = Peer {
             node: self.node,
-            reachability: detector.reach(timing, now),
+            reachability: detector.update_reachability(timing, now),
             boot: detector.boot(),
         };
         (peer, detector.changes_at(timing))

@@ -142,7 +142,9 @@ impl InboundPeer {
                 body,
             } => self.request(service, id, timeout, body).await,
             Frame::Notice { service, body } => {
-                self.shared.dispatch.notice(self.from, service, body);
+                self.shared
+                    .dispatch
+                    .dispatch_notification(self.from, service, body);
             },
             Frame::Response { .. } | Frame::Ping(_) | Frame::Pong(_) | Frame::Goaway(_) => {
                 return Err(CloseReason::Protocol(

@@ -47,7 +47,7 @@ pub(super) enum Phase {
 }
 
 pub(super) struct Shared {
-    pub(super) me: NodeId,
+    pub(super) node_id: NodeId,
     pub(super) boot: Boot,
     pub(super) nonce: u64,
     pub(super) cluster_id: String,
@@ -98,9 +98,9 @@ impl Shared {
             tls_configs: RwLock::new(Arc::new(TlsConfigs::new(
                 &config.credentials,
                 &config.cluster_id,
-                config.me,
+                config.node_id,
             )?)),
-            me: config.me,
+            node_id: config.node_id,
             boot: config.boot,
             nonce: rand::rng().random(),
             cluster_id: config.cluster_id,
@@ -143,7 +143,7 @@ impl Shared {
         &self,
         credentials: &Credentials,
     ) -> Result<(), CredentialsError> {
-        let tls_configs = TlsConfigs::new(credentials, &self.cluster_id, self.me)?;
+        let tls_configs = TlsConfigs::new(credentials, &self.cluster_id, self.node_id)?;
         *self.tls_configs.write() = Arc::new(tls_configs);
         Ok(())
     }

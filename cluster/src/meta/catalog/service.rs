@@ -141,7 +141,7 @@ impl CatalogService {
             }
 
             match response_rx.try_recv() {
-                Ok(answer) => return answer,
+                Ok(response) => return response,
                 // The lock holder was canceled mid-batch.
                 Err(TryRecvError::Closed) => return MetaResponse::Unknown,
                 Err(TryRecvError::Empty) => {},

@@ -213,8 +213,8 @@ impl Group {
         let vote = server.vote;
         let is_own = server.vote.leader_id.node_id == self.node;
         drop(server);
-        let (leader, heard_at) = self.timers.lock().last_append?;
-        let is_recent = BootInstant::now() < heard_at.plus(self.config.election_max);
+        let (leader, last_append_at) = self.timers.lock().last_append?;
+        let is_recent = BootInstant::now() < last_append_at.plus(self.config.election_max);
         (vote.committed && !is_own && vote.leader_id == leader && is_recent).then_some(leader)
     }
 
@@ -293,8 +293,8 @@ impl Group {
     async fn try_step_down(&self) {
         let leader = {
             let server = self.server_metrics.borrow();
-            let leads = server.state == ServerState::Leader && server.vote.committed;
-            leads.then_some(server.vote.leader_id)
+            let is_leader = server.state == ServerState::Leader && server.vote.committed;
+            is_leader.then_some(server.vote.leader_id)
         };
 
         if let Some(leader) = leader {
@@ -317,23 +317,23 @@ impl Group {
     /// Runs a pre-vote and, if it succeeds, an election.
     pub(crate) async fn campaign(self: Arc<Self>) {
         let may_campaign = !self.is_on_probation() || self.confirm_sole_voter().await;
-        let pre_vote_won = may_campaign && self.pre_vote().await;
-        let won = pre_vote_won && self.elect(None).await;
+        let has_won_pre_vote = may_campaign && self.pre_vote().await;
+        let is_elected = has_won_pre_vote && self.elect(None).await;
 
-        let outcome = match (pre_vote_won, won) {
+        let outcome = match (has_won_pre_vote, is_elected) {
             (_, true) => "won",
             (true, false) => "lost",
             (false, false) => "denied",
         };
         counter!(names::ELECTIONS, "outcome" => outcome).increment(1);
 
-        let wait = if won {
+        let backoff = if is_elected {
             Duration::ZERO
         } else {
             self.random_timeout() / 2
         };
         let mut timers = self.timers.lock();
-        timers.backoff_until = BootInstant::now().plus(wait);
+        timers.backoff_until = BootInstant::now().plus(backoff);
         timers.election_deadline = None;
         drop(timers);
         self.campaigning.store(false, Ordering::Release);
@@ -347,19 +347,19 @@ impl Group {
         }
 
         crash::point("elect.before");
-        let triggered = self.raft.trigger().elect().await;
+        let trigger_result = self.raft.trigger().elect().await;
         self.timers.lock().campaign_queued();
-        if triggered.is_err() {
+        if trigger_result.is_err() {
             self.quarantine_if_stopped();
             return false;
         }
 
         let mut server = self.server_metrics.clone();
-        let won =
+        let election =
             server.wait_for(|server| server.state == ServerState::Leader && server.vote.committed);
-        let won = timeout(self.config.election_min, won).await;
+        let election = timeout(self.config.election_min, election).await;
         crash::point("elect.after");
-        won.is_ok_and(|won| won.is_ok())
+        election.is_ok_and(|election| election.is_ok())
     }
 
     async fn pre_vote(&self) -> bool {

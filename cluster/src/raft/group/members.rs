@@ -211,9 +211,10 @@ impl Group {
         learners: &BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        let present: BTreeSet<NodeId> = current.voters.union(&current.learners).copied().collect();
-        let wanted: BTreeSet<NodeId> = voters.union(learners).copied().collect();
-        let missing: Vec<NodeId> = wanted.difference(&present).copied().collect();
+        let current_nodes: BTreeSet<NodeId> =
+            current.voters.union(&current.learners).copied().collect();
+        let target_nodes: BTreeSet<NodeId> = voters.union(learners).copied().collect();
+        let missing: Vec<NodeId> = target_nodes.difference(&current_nodes).copied().collect();
         if !missing.is_empty() {
             let nodes = missing.iter().map(|node| (node.0, EmptyNode {})).collect();
             self.propose_change(ChangeMembers::AddNodes(nodes)).await?;
@@ -236,7 +237,10 @@ impl Group {
             return Ok(true);
         }
 
-        let excess: BTreeSet<u64> = present.difference(&wanted).map(|node| node.0).collect();
+        let excess: BTreeSet<u64> = current_nodes
+            .difference(&target_nodes)
+            .map(|node| node.0)
+            .collect();
         if !excess.is_empty() {
             self.propose_change(ChangeMembers::RemoveNodes(excess))
                 .await?;
@@ -278,11 +282,11 @@ impl Group {
         current: &Members,
         voters: &BTreeSet<NodeId>,
     ) -> Result<bool, ChangeError> {
-        let staying: Vec<NodeId> = voters.intersection(&current.voters).copied().collect();
-        let successor = staying
+        let remaining_voters: Vec<NodeId> = voters.intersection(&current.voters).copied().collect();
+        let successor = remaining_voters
             .iter()
             .find(|node| current.caught_up.contains(node))
-            .or_else(|| staying.first());
+            .or_else(|| remaining_voters.first());
         if let Some(successor) = successor {
             self.hand_over(*successor).await?;
             return Err(ChangeError::NotLeader(Some(*successor)));

@@ -306,10 +306,10 @@ impl Group {
 fn needed_to_serve(entries: &[Entry]) -> usize {
     let is_command = |entry: &Entry| matches!(entry.payload, EntryPayload::Normal(_));
     let last = entries.iter().rposition(|entry| !is_command(entry));
-    let needed = last.map_or(0, |last| last + 1);
-    let bytes: usize = entries.iter().take(needed).map(payload_bytes).sum();
+    let required_count = last.map_or(0, |last| last + 1);
+    let bytes: usize = entries.iter().take(required_count).map(payload_bytes).sum();
     if bytes <= IN_FLIGHT_BYTES_MAX {
-        needed
+        required_count
     } else {
         0
     }

@@ -104,7 +104,7 @@ impl Timers {
         if ticket.leader_generation == self.leader_generation {
             self.current_leader = Some(leader);
         }
-        self.promise(leader, lease);
+        self.grant_leader_lease(leader, lease);
         true
     }
 
@@ -113,7 +113,7 @@ impl Timers {
     pub(super) fn accept_heartbeat(&mut self, leader: LeaderId<u64>, lease: Duration) -> bool {
         let is_followed = self.current_leader == Some(leader) && self.pending_votes == 0;
         if is_followed {
-            self.promise(leader, lease);
+            self.grant_leader_lease(leader, lease);
         }
         is_followed
     }
@@ -132,7 +132,7 @@ impl Timers {
         self.pending_votes -= 1;
     }
 
-    fn promise(&mut self, leader: LeaderId<u64>, lease: Duration) {
+    fn grant_leader_lease(&mut self, leader: LeaderId<u64>, lease: Duration) {
         let now = BootInstant::now();
         self.last_append = Some((leader, now));
         self.vote_blocked_until = self.vote_blocked_until.max(now.plus(lease));

@@ -64,11 +64,11 @@ impl JsonObject {
             fields.sort_by(|(left, _), (right, _)| left.cmp(right));
 
             let mut duplicate_key = None;
-            fields.dedup_by(|later, earlier| {
-                let is_same = later.0 == earlier.0;
+            fields.dedup_by(|current, previous| {
+                let is_same = current.0 == previous.0;
                 if is_same {
-                    std::mem::swap(later, earlier);
-                    duplicate_key.get_or_insert_with(|| Arc::clone(&earlier.0));
+                    std::mem::swap(current, previous);
+                    duplicate_key.get_or_insert_with(|| Arc::clone(&previous.0));
                 }
                 is_same
             });

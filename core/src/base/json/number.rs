@@ -83,18 +83,18 @@ pub(super) fn parse_precise(text: &str) -> Option<PreciseNumber> {
     }
 
     let decimal = Decimal::parse(text)?;
-    let exact = |is_wide| PreciseNumber {
+    let build_exact = |is_wide| PreciseNumber {
         number: Number::Exact(text.into()),
         is_wide,
     };
     if is_integer(text) {
-        let fits = text.parse::<u64>().is_ok() || text.parse::<i64>().is_ok();
-        return (!fits).then(|| exact(true));
+        let fits_in_64_bits = text.parse::<u64>().is_ok() || text.parse::<i64>().is_ok();
+        return (!fits_in_64_bits).then(|| build_exact(true));
     }
 
     let nearest: f64 = text.parse().ok()?;
     let Some(number) = serde_json::Number::from_f64(nearest) else {
-        return Some(exact(true));
+        return Some(build_exact(true));
     };
     let round_trips = Decimal::parse(&number.to_string()) == Some(decimal);
     Some(if round_trips {
@@ -103,7 +103,7 @@ pub(super) fn parse_precise(text: &str) -> Option<PreciseNumber> {
             is_wide: false,
         }
     } else {
-        exact(false)
+        build_exact(false)
     })
 }
 

@@ -12,9 +12,9 @@ pub fn write_string(out: &mut String, text: &str) {
         .bytes()
         .position(|byte| byte < 0x20 || byte == b'"' || byte == b'\\')
     {
-        let (plain, special) = rest.split_at(offset);
-        out.push_str(plain);
-        let mut characters = special.chars();
+        let (safe_prefix, tail) = rest.split_at(offset);
+        out.push_str(safe_prefix);
+        let mut characters = tail.chars();
         match characters.next() {
             Some('"') => out.push_str("\\\""),
             Some('\\') => out.push_str("\\\\"),

@@ -74,9 +74,9 @@ fn split(text: &str, delimiter: char) -> Option<Split> {
     let mut rest = text;
     while cells.len() < COLUMNS_MAX {
         let cell = if let Some(quoted) = rest.trim_start_matches(' ').strip_prefix('"') {
-            let (inside, after) = quoted.split_at(closing_quote(quoted)?);
+            let (content, after) = quoted.split_at(closing_quote(quoted)?);
             rest = after.strip_prefix('"')?.trim_start_matches(' ');
-            inside.replace("\"\"", "\"")
+            content.replace("\"\"", "\"")
         } else {
             let (cell, after) = rest.split_at(rest.find([delimiter, '\n']).unwrap_or(rest.len()));
             rest = after;

@@ -278,14 +278,14 @@ fn shape_of(keyword: &str) -> Checked<Shape> {
     }
 
     let display_text = truncate_for_display(keyword);
-    let advice = match nearest(&display_text, keywords().map(|(name, _)| *name)) {
+    let hint = match nearest(&display_text, keywords().map(|(name, _)| *name)) {
         Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None => {
             "declare a field in `properties`, and start your own annotation with `x-`".to_owned()
         },
     };
     fail(format!(
-        "the keyword `{display_text}` is not supported; {advice}"
+        "the keyword `{display_text}` is not supported; {hint}"
     ))
 }
 

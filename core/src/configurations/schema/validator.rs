@@ -271,18 +271,18 @@ impl<'s> Validator<'s> {
 
         let must_be_unique = schema.get("uniqueItems") == Some(&Json::Bool(true));
         for (index, item) in items.iter().enumerate() {
-            let locate = |error: SchemaError| error.in_field(&index.to_string());
+            let locate_error = |error: SchemaError| error.in_field(&index.to_string());
             if let Some(subschema) = prefix.get(index).or(rest) {
                 self.apply_apart(subschema, Instance::new(item))
-                    .map_err(locate)?;
+                    .map_err(locate_error)?;
             }
             if must_be_unique
                 && items
                     .iter()
                     .take(index)
-                    .any(|earlier| self.is_same(earlier, item))
+                    .any(|previous| self.is_same(previous, item))
             {
-                return fail("must differ from the other items").map_err(locate);
+                return fail("must differ from the other items").map_err(locate_error);
             }
             self.charge(0)?;
         }
@@ -299,8 +299,8 @@ impl<'s> Validator<'s> {
             .iter()
             .filter(|item| self.matches(subschema, item))
             .count();
-        let one = Json::from(1);
-        let min = schema.get("minContains").unwrap_or(&one);
+        let default_min = Json::from(1);
+        let min = schema.get("minContains").unwrap_or(&default_min);
         check_count(
             count,
             Some(min),

@@ -86,7 +86,9 @@ impl Attributes {
             ("at", "description") => self.location.description = Some(value.to_owned()),
             ("at", "gps") => self.location.gps = Some(value.parse().ok()?),
             ("is", "maintenance") => self.maintenance = true,
-            ("used", "unattached") => self.unattached_use = Some(UnattachedUse::by(value)),
+            ("used", "unattached") => {
+                self.unattached_use = Some(UnattachedUse::from_certificate_id(value));
+            },
             ("via", "relay") => self.relayed = Some(serde_json::from_str(value).ok()?),
             ("count", "unversioned") => self.unversioned = value.parse().ok()?,
             ("issued", version) => {

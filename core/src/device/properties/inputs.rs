@@ -52,7 +52,7 @@ pub(super) fn seconds() -> impl Strategy<Value = u32> {
     prop_oneof![Just(0), 1_u32..60, Just(5000), Just(NEVER_EXPIRES)]
 }
 
-fn speaker() -> impl Strategy<Value = HeartbeatSender> {
+fn heartbeat_sender() -> impl Strategy<Value = HeartbeatSender> {
     prop_oneof![
         Just(HeartbeatSender::Other),
         Just(HeartbeatSender::Claim),
@@ -62,19 +62,19 @@ fn speaker() -> impl Strategy<Value = HeartbeatSender> {
 
 pub(super) fn test_event() -> impl Strategy<Value = TestEvent> {
     let kind = prop_oneof![Just(Kind::Device), Just(Kind::App)];
-    let ago = prop_oneof![3 => Just(0_usize), 1 => 0_usize..3];
+    let age = prop_oneof![3 => Just(0_usize), 1 => 0_usize..3];
 
     prop_oneof![
         4 => (kind, any::<bool>(), seconds(), prop::option::of(0_u32..40)).prop_map(
             |(kind, clean_start, expiry, delay)| TestEvent::Connect { kind, clean_start, expiry, delay }
         ),
-        4 => (ago.clone(), reason(), prop::option::of(seconds()), any::<bool>()).prop_map(
-            |(ago, reason, expiry, with_will)| TestEvent::Disconnect { ago, reason, expiry, with_will }
+        4 => (age.clone(), reason(), prop::option::of(seconds()), any::<bool>()).prop_map(
+            |(age, reason, expiry, with_will)| TestEvent::Disconnect { ago: age, reason, expiry, with_will }
         ),
-        2 => ago.clone().prop_map(|ago| TestEvent::GatewayLost { ago }),
-        2 => speaker().prop_map(TestEvent::Heartbeat),
+        2 => age.clone().prop_map(|age| TestEvent::GatewayLost { ago: age }),
+        2 => heartbeat_sender().prop_map(TestEvent::Heartbeat),
         2 => Just(TestEvent::Silence),
-        1 => ago.prop_map(|ago| TestEvent::Heard { ago }),
+        1 => age.prop_map(|age| TestEvent::Heard { ago: age }),
         4 => (0_usize..6).prop_map(TestEvent::Timer),
         4 => prop_oneof![1_u64..40, Just(3600)].prop_map(TestEvent::Wait),
         1 => Just(TestEvent::Crash),

@@ -38,21 +38,24 @@ impl Rules {
         name: &str,
         shared: Option<&str>,
     ) -> bool {
-        let grants =
+        let matches_for_allow =
             |patterns: &Patterns| matches(patterns, name, shared, &AllowValues { values, kind });
-        let denies = |patterns: &Patterns| matches(patterns, name, shared, &DenyValues { values });
+        let matches_for_deny =
+            |patterns: &Patterns| matches(patterns, name, shared, &DenyValues { values });
 
-        let is_denied = denies(&self.deny)
-            || self
-                .inverted
-                .iter()
-                .any(|rule| !rule.allow && denies(&rule.included) && !grants(&rule.excluded));
+        let is_denied = matches_for_deny(&self.deny)
+            || self.inverted.iter().any(|rule| {
+                !rule.allow
+                    && matches_for_deny(&rule.included)
+                    && !matches_for_allow(&rule.excluded)
+            });
         !is_denied
-            && (grants(&self.allow)
-                || self
-                    .inverted
-                    .iter()
-                    .any(|rule| rule.allow && grants(&rule.included) && !denies(&rule.excluded)))
+            && (matches_for_allow(&self.allow)
+                || self.inverted.iter().any(|rule| {
+                    rule.allow
+                        && matches_for_allow(&rule.included)
+                        && !matches_for_deny(&rule.excluded)
+                }))
     }
 }
 

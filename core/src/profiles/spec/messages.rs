@@ -92,9 +92,9 @@ fn rule(
 
     let format = spec.choice("format", &FORMATS)?;
     let (payload, is_metrics) = format.unwrap_or((PayloadKind::Json, false));
-    let when = spec
+    let when_condition = spec
         .object("when")?
-        .map(|when| condition(&when, &topic_placeholders));
+        .map(|when_condition| condition(&when_condition, &topic_placeholders));
     let event = spec
         .object("event")?
         .map(|event_spec| event(&event_spec, placeholders));
@@ -105,7 +105,7 @@ fn rule(
     Ok(MessageRule {
         is_ignored: is_ignored(spec)?,
         payload,
-        when: when.transpose()?,
+        condition: when_condition.transpose()?,
         device,
         time: template_or_pointer(spec, "time", &topic_placeholders)?,
         presence: presence(spec, placeholders)?,
@@ -188,7 +188,7 @@ fn presence(
             value: None,
             online: Vec::new(),
             offline: Vec::new(),
-            otherwise: rule.choice("presence", &STATES)?,
+            fallback: rule.choice("presence", &STATES)?,
         }));
     }
 
@@ -212,7 +212,7 @@ fn presence(
         value: Some(value),
         online,
         offline,
-        otherwise: spec.choice("otherwise", &STATES)?,
+        fallback: spec.choice("otherwise", &STATES)?,
     }))
 }
 

@@ -134,9 +134,13 @@ impl Profile {
             return Err(spec.error("heartbeat", "must be at most `31d`"));
         }
 
-        let naming = spec.object("device")?.as_ref().map(naming).transpose()?;
-        let naming = naming.unwrap_or_default();
-        let certificate = certificate(&spec, &naming)?;
+        let naming_rule = spec
+            .object("device")?
+            .as_ref()
+            .map(parse_naming_rule)
+            .transpose()?;
+        let naming_rule = naming_rule.unwrap_or_default();
+        let certificate = certificate(&spec, &naming_rule)?;
         let (publish, subscribe) = topic_permissions(&spec, certificate.is_some())?;
 
         let commands = commands::read(&spec)?;
@@ -149,11 +153,11 @@ impl Profile {
             name: name.clone(),
             device_type: device_type.unwrap_or(name.as_str()).trim().to_owned(),
             heartbeat,
-            relay: relay(&spec, &naming)?,
+            relay: relay(&spec, &naming_rule)?,
             stream: stream(name, &spec)?,
-            policy: policy_of(&naming, &publish, &subscribe),
+            policy: policy_of(&naming_rule, &publish, &subscribe),
             subscribe,
-            naming,
+            naming_rule,
             certificate,
             aliases: aliases(&spec)?,
             messages,
@@ -178,12 +182,14 @@ fn stream(name: &Name, spec: &Spec<'_>) -> Result<Stream, InvalidField> {
     })
 }
 
-fn relay(profile: &Spec<'_>, naming: &Naming) -> Result<RelayOptions, InvalidField> {
+fn relay(profile: &Spec<'_>, naming_rule: &Naming) -> Result<RelayOptions, InvalidField> {
     let Some(spec) = profile.object("relay")? else {
         return Ok(RelayOptions::default());
     };
     spec.deny_unknown_fields(&["persistent", "status_device"])?;
-    let device = spec.text("status_device")?.map(|name| naming.device(name));
+    let device = spec
+        .text("status_device")?
+        .map(|name| naming_rule.device(name));
     Ok(RelayOptions {
         is_persistent: spec.flag("persistent")?,
         status_device: device
@@ -192,37 +198,37 @@ fn relay(profile: &Spec<'_>, naming: &Naming) -> Result<RelayOptions, InvalidFie
     })
 }
 
-fn naming(spec: &Spec<'_>) -> Result<Naming, InvalidField> {
+fn parse_naming_rule(spec: &Spec<'_>) -> Result<Naming, InvalidField> {
     spec.deny_unknown_fields(&["prefix", "case", "hex_digits", "separator", "escape"])?;
     let prefix = spec.text_up_to("prefix", 32)?;
     if prefix.is_some_and(|prefix| DeviceId::parse(prefix).is_err()) {
         return Err(spec.error("prefix", "can contain only a-z A-Z 0-9 : _ -"));
     }
 
-    let naming = Naming {
+    let naming_rule = Naming {
         prefix: prefix.unwrap_or_default().to_owned(),
         case: spec.choice("case", &CASES)?.unwrap_or_default(),
         hex_digits: spec.integer("hex_digits", 1..=64)?,
         separator: spec.choice("separator", &[(":", ':'), ("-", '-')])?,
         escapes: spec.flag("escape")?,
     };
-    if naming.separator.is_some() && naming.hex_digits.is_none() {
+    if naming_rule.separator.is_some() && naming_rule.hex_digits.is_none() {
         return Err(spec.error(
             "separator",
             "separates pairs of digits, and requires `hex_digits`",
         ));
     }
-    Ok(naming)
+    Ok(naming_rule)
 }
 
 fn certificate(
     profile: &Spec<'_>,
-    naming: &Naming,
+    naming_rule: &Naming,
 ) -> Result<Option<CertificateRule>, InvalidField> {
     let Some(spec) = profile.object("certificate")? else {
         return Ok(None);
     };
-    if naming.escapes {
+    if naming_rule.escapes {
         return Err(profile.error("certificate", "cannot be used with `device.escape`"));
     }
 
@@ -240,7 +246,10 @@ fn certificate(
         rule.client_ids.extend(form("{device}"));
     }
 
-    if rule.shared_names.is_empty() && naming.prefix.is_empty() && naming.hex_digits.is_none() {
+    if rule.shared_names.is_empty()
+        && naming_rule.prefix.is_empty()
+        && naming_rule.hex_digits.is_none()
+    {
         let detail = "would match every certificate: list the `shared` certificates, or restrict the common names with \
                       `device.prefix` or `device.hex_digits`";
         return Err(profile.error("certificate", detail));
@@ -329,7 +338,7 @@ fn parse_one_or_many<T>(
 const NOT_A_STRING: &str = "must be a string; in YAML it needs quotes if it begins with `{`";
 
 fn words(spec: &Spec<'_>, field: &str) -> Result<Vec<String>, InvalidField> {
-    parse_one_or_many(spec, field, |word| Ok(word.to_owned()))
+    parse_one_or_many(spec, field, |text| Ok(text.to_owned()))
 }
 
 fn text_template(

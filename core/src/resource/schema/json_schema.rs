@@ -85,16 +85,16 @@ fn description(field: &Field) -> String {
     let needs_types = field.doc.starts_with(char::is_lowercase);
     let types = match field.types.split_last().filter(|_| needs_types) {
         None => String::new(),
-        Some((only, [])) => format!("For `{only}`: "),
+        Some((single_type, [])) => format!("For `{single_type}`: "),
         Some((last, others)) => format!("For `{}` and `{last}`: ", others.join("`, `")),
     };
 
-    let storage = if field.is_secret {
+    let secret_note = if field.is_secret {
         " Stored encrypted and shown as `set`."
     } else {
         ""
     };
-    format!("{types}{}{storage}", field.doc)
+    format!("{types}{}{secret_note}", field.doc)
 }
 
 /// Adds the annotations that are neither null nor an empty list.

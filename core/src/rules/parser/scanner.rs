@@ -1,6 +1,6 @@
 //! Reads tokens, and skips blanks and comments.
 
-use super::{Parsed, Parser, is_word};
+use super::{Parsed, Parser, is_identifier_char};
 use crate::json::truncate_for_display;
 
 impl<'a> Parser<'a> {
@@ -20,11 +20,11 @@ impl<'a> Parser<'a> {
     }
 
     pub(super) fn expected(&self, expected: &str) -> String {
-        let found = self.rest.split_whitespace().next().map_or_else(
+        let actual = self.rest.split_whitespace().next().map_or_else(
             || "the end".to_owned(),
-            |word| format!("`{}`", truncate_for_display(word)),
+            |token| format!("`{}`", truncate_for_display(token)),
         );
-        self.error(self.rest, &format!("expected {expected}, found {found}"))
+        self.error(self.rest, &format!("expected {expected}, found {actual}"))
     }
 
     /// Skips blanks and comments.
@@ -48,7 +48,11 @@ impl<'a> Parser<'a> {
 
         // `a --1` and `a--b` subtract a negative value.
         let comment = self.rest.strip_prefix("--")?;
-        let previous_word = self.text.get(..offset)?.rsplit(|c| !is_word(c)).next()?;
+        let previous_word = self
+            .text
+            .get(..offset)?
+            .rsplit(|c| !is_identifier_char(c))
+            .next()?;
         let is_name = |text: &str| text.starts_with(|c: char| c.is_alphabetic() || c == '_');
         if comment.starts_with(|c: char| c.is_ascii_digit())
             || is_name(previous_word) && is_name(comment)
@@ -59,7 +63,7 @@ impl<'a> Parser<'a> {
         // So does `a-- 1`, and `a -- b` in front of the FROM clause or the end of a placeholder.
         let (line, rest) = comment.split_at(comment.find(['\n', '\r']).unwrap_or(comment.len()));
         let before = self.text.get(..offset)?;
-        let ends_operand = |text: &str| text.ends_with(|c| c == ')' || is_word(c));
+        let ends_operand = |text: &str| text.ends_with(|c| c == ')' || is_identifier_char(c));
         let is_minus = self.prefers_minus
             && ends_operand(before.trim_end_matches([' ', '\t']))
             && (ends_operand(before)
@@ -83,7 +87,8 @@ impl<'a> Parser<'a> {
             .split_at_checked(token.len())
             .filter(|(head, rest)| {
                 head.eq_ignore_ascii_case(token)
-                    && !(token.starts_with(is_word) && rest.starts_with(is_word))
+                    && !(token.starts_with(is_identifier_char)
+                        && rest.starts_with(is_identifier_char))
             });
         if let Some((_, rest)) = split {
             self.advance(rest);
@@ -99,14 +104,14 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub(super) fn take_while(&mut self, mut accepts: impl FnMut(char) -> bool) -> &'a str {
+    pub(super) fn take_while(&mut self, mut predicate: impl FnMut(char) -> bool) -> &'a str {
         let text = self.peek();
-        let (taken, rest) = text.split_at(
-            text.find(|character| !accepts(character))
+        let (prefix, rest) = text.split_at(
+            text.find(|character| !predicate(character))
                 .unwrap_or(text.len()),
         );
         self.advance(rest);
-        taken
+        prefix
     }
 
     /// Reads a quoted string, if one follows. Unknown escapes stay as written, for regular expressions.
@@ -135,9 +140,9 @@ impl<'a> Parser<'a> {
     }
 
     pub(super) fn name(&mut self) -> Parsed<String> {
-        match self.take_while(is_word) {
+        match self.take_while(is_identifier_char) {
             "" => self.string()?.ok_or_else(|| self.expected("a name")),
-            word => Ok(word.to_owned()),
+            identifier => Ok(identifier.to_owned()),
         }
     }
 }

@@ -183,17 +183,17 @@ impl Compiler {
         let is_greedy = repetition.greedy != self.flags.swaps_greed;
 
         let mut exits = Vec::new();
-        let mut last_copy = 0;
-        for copy in 0..max.unwrap_or_else(|| min.max(1)) {
-            if copy >= min {
+        let mut last_body_start = 0;
+        for iteration in 0..max.unwrap_or_else(|| min.max(1)) {
+            if iteration >= min {
                 exits.push(self.split(0, !is_greedy)?);
             }
-            last_copy = self.regex.size();
+            last_body_start = self.regex.size();
             self.compile(&repetition.ast)?;
         }
 
         if max.is_none() {
-            self.split(last_copy, is_greedy)?;
+            self.split(last_body_start, is_greedy)?;
         }
         self.patch(&exits);
         Ok(())

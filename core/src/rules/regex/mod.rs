@@ -145,10 +145,10 @@ impl<'a> Search<'a> {
         self.visited.clear();
         self.visited_from = from;
 
-        let mut starts = self.possible_starts(from)?;
+        let mut start_offsets = self.possible_starts(from)?;
         loop {
-            let Some(start) = starts.next() else {
-                starts = self.possible_starts(starts.end)?;
+            let Some(start) = start_offsets.next() else {
+                start_offsets = self.possible_starts(start_offsets.end)?;
                 continue;
             };
 
@@ -282,10 +282,10 @@ impl<'a> Search<'a> {
     /// Returns whether this is the first visit.
     fn visit(&mut self, split: usize, offset: usize) -> Option<bool> {
         let bit = (offset - self.visited_from) * self.regex.splits + split;
-        let missing = (bit / 64 + 1).saturating_sub(self.visited.len());
-        if missing > 0 {
-            self.budget.charge(missing * size_of::<u64>())?;
-            reserve(&mut self.visited, missing, self.budget)?;
+        let missing_words = (bit / 64 + 1).saturating_sub(self.visited.len());
+        if missing_words > 0 {
+            self.budget.charge(missing_words * size_of::<u64>())?;
+            reserve(&mut self.visited, missing_words, self.budget)?;
             self.visited.resize(bit / 64 + 1, 0);
         }
         let word = self.visited.get_mut(bit / 64)?;
@@ -323,8 +323,8 @@ impl<'a> Search<'a> {
             },
             // Java reads `$1a` as group 1 and a letter.
             parts if text.starts_with(|c: char| c.is_ascii_digit()) => parts,
-            _ if text.starts_with(is_word) => {
-                text.split_at(text.find(|c| !is_word(c)).unwrap_or(text.len()))
+            _ if text.starts_with(is_word_char) => {
+                text.split_at(text.find(|c| !is_word_char(c)).unwrap_or(text.len()))
             },
             _ => return None,
         };
@@ -365,7 +365,7 @@ fn contains(class: &ClassUnicode, character: char) -> bool {
         .is_some_and(|range| range.start() <= character)
 }
 
-const fn is_word(character: char) -> bool {
+const fn is_word_char(character: char) -> bool {
     character.is_ascii_alphanumeric() || character == '_'
 }
 
@@ -375,8 +375,8 @@ fn holds(kind: &AssertionKind, flags: Flags, text: &str, offset: usize) -> bool 
     let after = byte(offset);
     let is_inside_crlf = flags.is_crlf && before == Some('\r') && after == Some('\n');
     let ends_line = |c| flags.is_multi_line && flags.ends_line(c) && !is_inside_crlf;
-    let follows_word = before.is_some_and(is_word);
-    let precedes_word = after.is_some_and(is_word);
+    let follows_word = before.is_some_and(is_word_char);
+    let precedes_word = after.is_some_and(is_word_char);
 
     match kind {
         AssertionKind::StartLine => before.is_none_or(ends_line),

@@ -24,8 +24,8 @@ pub(crate) fn url<'a>(
     schemes: &[(&'static str, u16)],
 ) -> Result<Url<'a>, InvalidField> {
     let text = spec.text("url")?.map(str::trim);
-    let invalid = |detail: &str| spec.error("url", detail);
-    let text = text.ok_or_else(|| invalid("is required"))?;
+    let url_error = |detail: &str| spec.error("url", detail);
+    let text = text.ok_or_else(|| url_error("is required"))?;
 
     let parsed = text.split_once("://").and_then(|(prefix, rest)| {
         let is_match = |(scheme, _): &&(&str, u16)| scheme.eq_ignore_ascii_case(prefix);
@@ -36,7 +36,7 @@ pub(crate) fn url<'a>(
             .iter()
             .map(|(scheme, _)| format!("`{scheme}://`"))
             .collect();
-        return Err(invalid(&format!(
+        return Err(url_error(&format!(
             "must begin with {}",
             prefixes.join(" or ")
         )));
@@ -47,7 +47,7 @@ pub(crate) fn url<'a>(
     let (user, host) = authority.rsplit_once('@').unzip();
 
     if user.is_some_and(|user| user.contains(':')) {
-        return Err(invalid(
+        return Err(url_error(
             "contains a password, which every user who can read the sink would see: use the separate field for the secret",
         ));
     }
@@ -55,18 +55,18 @@ pub(crate) fn url<'a>(
         .bytes()
         .all(|byte| byte.is_ascii_graphic() && !b"#\"<>\\`".contains(&byte))
     {
-        return Err(invalid(
+        return Err(url_error(
             "must encode spaces, `#` and other special characters as `%XX`",
         ));
     }
 
-    let user =
-        user.map(|user| percent_decode(user).ok_or_else(|| invalid("has an invalid `%XX` escape")));
+    let user = user
+        .map(|user| percent_decode(user).ok_or_else(|| url_error("has an invalid `%XX` escape")));
     Ok(Url {
         text,
         scheme,
         user: user.transpose()?,
-        address: address(host.unwrap_or(authority), port).map_err(|detail| invalid(&detail))?,
+        address: address(host.unwrap_or(authority), port).map_err(|detail| url_error(&detail))?,
         path,
         query,
     })

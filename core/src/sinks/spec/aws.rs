@@ -24,7 +24,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
         return Err(spec.error("region", "must be an AWS region, like `eu-central-1`"));
     }
 
-    let resource = word(spec, "resource")?;
+    let resource = read_ascii_secret(spec, "resource")?;
     if service == AwsService::Sqs
         && resource
             .as_ref()
@@ -40,9 +40,11 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
         service,
         region: region.to_owned(),
         resource,
-        access_key_id: spec.required("access_key_id", word)?,
-        secret_access_key: SecretText::new(&spec.required("secret_access_key", word)?),
-        session_token: word(spec, "session_token")?.as_deref().map(SecretText::new),
+        access_key_id: spec.required("access_key_id", read_ascii_secret)?,
+        secret_access_key: SecretText::new(&spec.required("secret_access_key", read_ascii_secret)?),
+        session_token: read_ascii_secret(spec, "session_token")?
+            .as_deref()
+            .map(SecretText::new),
     };
 
     let (url, has_tls) = endpoint(spec, &target)?;
@@ -58,7 +60,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
 }
 
 /// Reads a value that must fit in a header or a URL. Removes the blanks that pasting leaves.
-fn word(spec: &Spec<'_>, field: &str) -> Result<Option<String>, InvalidField> {
+fn read_ascii_secret(spec: &Spec<'_>, field: &str) -> Result<Option<String>, InvalidField> {
     match spec.secret(field)?.map(str::trim) {
         Some(text) if is_plaintext(text) && !text.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Err(spec.error(field, "must be ASCII without spaces"))

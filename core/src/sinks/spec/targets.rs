@@ -345,8 +345,8 @@ pub(super) fn explicit_tls(spec: &Spec<'_>) -> Result<Option<bool>, InvalidField
 
 /// TLS is the default for remote servers, and whenever a certificate is configured.
 fn is_tls_default(spec: &Spec<'_>, servers: &[Address]) -> bool {
-    let has = |field| spec.fields().get(field).is_some();
-    has("ca") || has("certificate") || !servers.iter().all(Address::is_loopback)
+    let has_field = |field| spec.fields().get(field).is_some();
+    has_field("ca") || has_field("certificate") || !servers.iter().all(Address::is_loopback)
 }
 
 pub(super) fn tls_of_scheme(

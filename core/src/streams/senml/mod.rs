@@ -178,7 +178,7 @@ impl<'a, 'f> Pack<'a, 'f> {
 
         // If only one of base sum and sum is present, the other counts as zero (4.5.4).
         let sum = self.base.sum.into_iter().chain(record.sum);
-        let sum = sum.reduce(|base, own| base + own);
+        let sum = sum.reduce(|base, record_sum| base + record_sum);
 
         // Truncate the base name. A longer one would be copied for every record and is not a valid
         // metric name or device ID anyway.

@@ -147,8 +147,11 @@ async fn list_alerts(
     for problem in items(&first_page, "problems") {
         let rule = text(&problem["rule"]);
         let detail = text(&problem["detail"]);
-        writeln!(output.note, "the rule {rule} has incomplete data: {detail}")
-            .expect("writing to a String cannot fail");
+        writeln!(
+            output.stderr,
+            "the rule {rule} has incomplete data: {detail}"
+        )
+        .expect("writing to a String cannot fail");
     }
     Ok(output)
 }

@@ -60,14 +60,14 @@ pub(super) async fn list_entries(
     style: Style,
     show: fn(&Value, Style) -> String,
 ) -> Result<CommandOutput, CommandError> {
-    let time = |moment: Option<Timestamp>| moment.map(Timestamp::rfc3339);
+    let format_time = |timestamp: Option<Timestamp>| timestamp.map(Timestamp::rfc3339);
     let filters = [
         ("by", filter.by),
         ("kind", filter.kind),
         ("name", filter.name),
         ("device", filter.device),
-        ("since", time(filter.since)),
-        ("until", time(filter.until)),
+        ("since", format_time(filter.since)),
+        ("until", format_time(filter.until)),
     ];
     let query = filters
         .into_iter()
@@ -80,10 +80,10 @@ pub(super) async fn list_entries(
 
 /// Parses a timestamp, or a duration before now.
 fn time(text: &str) -> Result<Timestamp, String> {
-    if let Some(ago) = umbel_core::time::parse_span(text) {
-        let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+    if let Some(age) = umbel_core::time::parse_span(text) {
+        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let now = clock::now().millis();
-        return Ok(Timestamp::from_millis(now.saturating_sub(ago)));
+        return Ok(Timestamp::from_millis(now.saturating_sub(age)));
     }
     clock::parse(text).ok_or_else(|| "write 2h, 7d, 2026-11-20 or 2026-11-20T17:14:33Z".to_owned())
 }

@@ -60,12 +60,15 @@ pub(super) async fn run(
 
         let mut out = show(&document, &page, style);
         if !args.follow {
-            let note = if page.get("more") == Some(&Value::Bool(true)) {
+            let stderr_text = if page.get("more") == Some(&Value::Bool(true)) {
                 format!("there are more changes: continue with --cursor {cursor}\n")
             } else {
                 String::new()
             };
-            return Ok(CommandOutput { out, note });
+            return Ok(CommandOutput {
+                stdout: out,
+                stderr: stderr_text,
+            });
         }
 
         if items(&page, "items").next().is_some() {

@@ -430,14 +430,14 @@ impl Client {
 
     fn connect_error(&self, detail: &str) -> CommandError {
         if detail.contains("UnknownIssuer") {
-            let advice =
+            let hint =
                 "its certificate is not signed by a trusted CA; specify the CA with --ca FILE";
-            return CommandError::Usage(format!("{}: {advice}", self.server));
+            return CommandError::Usage(format!("{}: {hint}", self.server));
         }
         // A rustls error about the server certificate or a required client certificate.
         if detail.contains("certificate") || detail.contains("received fatal alert") {
-            let advice = "the server's certificate cannot be used, or this port requires a client certificate, as the device port does";
-            return CommandError::Usage(format!("{}: {detail}: {advice}", self.server));
+            let hint = "the server's certificate cannot be used, or this port requires a client certificate, as the device port does";
+            return CommandError::Usage(format!("{}: {detail}: {hint}", self.server));
         }
         self.no_response(detail)
     }

@@ -16,9 +16,9 @@ pub(super) fn confirm(style: Style, effect: &str) -> Result<(), CommandError> {
         escape_lines(effect)
     ));
 
-    let mut answer = String::new();
-    let is_read = stdin().read_line(&mut answer).is_ok();
-    if is_read && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+    let mut input = String::new();
+    let is_read = stdin().read_line(&mut input).is_ok();
+    if is_read && ["y", "yes"].contains(&input.trim().to_lowercase().as_str()) {
         Ok(())
     } else {
         Err(CommandError::Canceled)

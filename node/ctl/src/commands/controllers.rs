@@ -241,7 +241,7 @@ async fn import(
             })?;
     }
 
-    let by_name = |counts: &[u64; 3]| {
+    let label_counts = |counts: &[u64; 3]| {
         COUNTS
             .iter()
             .zip(counts)
@@ -250,12 +250,12 @@ async fn import(
     };
     let tables: Map<_, _> = counts
         .iter()
-        .map(|(table, counts)| (table.to_string(), Value::Object(by_name(counts))))
+        .map(|(table, counts)| (table.to_string(), Value::Object(label_counts(counts))))
         .collect();
     let body = json!({ "dry_run": is_dry_run, "tables": tables, "warnings": warnings });
 
-    let out = style.render(&body, |_, style| {
-        let row = |(table, counts): (&Table, &[u64; 3])| {
+    let stdout = style.render(&body, |_, style| {
+        let to_row = |(table, counts): (&Table, &[u64; 3])| {
             let numbers = counts.iter().map(|count| Cell::new(&count.to_string()));
             [Cell::new(table.name())]
                 .into_iter()
@@ -264,7 +264,7 @@ async fn import(
         };
         columns(
             &["TABLE", "CREATED", "UPDATED", "UNCHANGED"],
-            counts.iter().map(row).collect(),
+            counts.iter().map(to_row).collect(),
             style.is_colored,
         )
     });
@@ -272,7 +272,10 @@ async fn import(
     let notes = warnings.iter().map(String::as_str);
     let notes = notes.chain(is_dry_run.then_some("a dry run: nothing was changed"));
     let note = notes.flat_map(|note| [note, "\n"]).collect();
-    Ok(CommandOutput { out, note })
+    Ok(CommandOutput {
+        stdout,
+        stderr: note,
+    })
 }
 
 async fn send(

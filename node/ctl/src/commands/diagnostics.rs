@@ -50,7 +50,7 @@ pub(super) async fn run(
         client
             .send(Method::POST, &path, &[], Some(body), None)
             .await?;
-        note(&format!(
+        print_note(&format!(
             "tracing {} for {}; Ctrl-C stops it",
             args.id, args.duration
         ));
@@ -73,7 +73,7 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
     loop {
         let trace = client.get(path, &query).await?;
         if trace.get("started_at").is_none() {
-            note("there is no trace of this device");
+            print_note("there is no trace of this device");
         }
 
         let lines = show::items(&trace, "items").map(|entry| {
@@ -92,7 +92,7 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
             .filter(|current| **current != missing)
         {
             missing = current.clone();
-            note(&format!(
+            print_note(&format!(
                 "the trace lacks the entries of these nodes: {missing}"
             ));
         }
@@ -102,7 +102,7 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
                 .and_then(Value::as_u64)
                 .filter(|lost| *lost > 0)
             {
-                note(&format!("the first {lost} entries are no longer kept"));
+                print_note(&format!("the first {lost} entries are no longer kept"));
             }
             return Ok(true);
         }
@@ -132,6 +132,6 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-fn note(line: &str) {
+fn print_note(line: &str) {
     drop(stderr().write_all(escape_lines(&format!("{line}\n")).as_bytes()));
 }

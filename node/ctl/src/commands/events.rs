@@ -177,7 +177,7 @@ pub(super) async fn run(
                 confirm(
                     style,
                     deletion_summary(&preview, true, Style::default())
-                        .out
+                        .stdout
                         .trim_end(),
                 )?;
             }
@@ -224,7 +224,7 @@ fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandO
     });
 
     CommandOutput {
-        note: pending
+        stderr: pending
             .chain(sites)
             .chain(cloud)
             .collect::<Vec<_>>()

@@ -91,10 +91,10 @@ impl CommandError {
     /// Returns the text to print on standard output despite the error.
     pub(super) fn stdout_text(&self) -> &str {
         match self {
-            Self::Unsuccessful { shown, .. }
-            | Self::NotReady { shown }
-            | Self::Different { shown }
-            | Self::Partial { shown, .. } => shown,
+            Self::Unsuccessful { shown: output, .. }
+            | Self::NotReady { shown: output }
+            | Self::Different { shown: output }
+            | Self::Partial { shown: output, .. } => output,
             Self::Usage(_)
             | Self::Canceled
             | Self::Incomplete(_)

@@ -210,14 +210,18 @@ pub(super) async fn run(
         HistoryCommand::Presence {
             device,
             at,
-            was,
+            was: past_state,
             fleet,
             most: limit,
         } => Listing {
             limit: device.is_none().then_some(limit),
             device,
             route: &["presence"],
-            query: [query_params([("at", at), ("was", was)]), fleet.query()].concat(),
+            query: [
+                query_params([("at", at), ("was", past_state)]),
+                fleet.query(),
+            ]
+            .concat(),
             show: presence,
         },
         HistoryCommand::Outages {
@@ -309,22 +313,22 @@ impl Listing {
             }
         };
 
-        let mut note = incomplete_nodes_note(&merged);
+        let mut stderr = incomplete_nodes_note(&merged);
         if merged.get("devices").and_then(Value::as_u64) == Some(0) {
-            note.push_str("there are no such devices\n");
+            stderr.push_str("there are no such devices\n");
         }
         if merged.get("state").is_some_and(Value::is_null) {
-            note.push_str("it did not exist then, or its history does not go back that far\n");
+            stderr.push_str("it did not exist then, or its history does not go back that far\n");
         }
         if merged.get("truncated").is_some() {
-            note.push_str("incomplete result: a device has too many different metrics\n");
+            stderr.push_str("incomplete result: a device has too many different metrics\n");
         }
         if has_more {
-            note.push_str("there are more: use --limit or --all\n");
+            stderr.push_str("there are more: use --limit or --all\n");
         }
 
-        let out = style.render(&merged, self.show);
-        Ok(CommandOutput { out, note })
+        let stdout = style.render(&merged, self.show);
+        Ok(CommandOutput { stdout, stderr })
     }
 }
 

@@ -201,10 +201,10 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
 fn batch_length(entries: &[String]) -> usize {
     let mut bytes = 0;
     let mut values = 0;
-    let fitting = entries.iter().take(BATCH_ENTRIES).take_while(|entry| {
+    let batch = entries.iter().take(BATCH_ENTRIES).take_while(|entry| {
         bytes += entry.len();
         values += entry.matches([',', '[', '{', ':']).count();
         bytes <= BATCH_BYTES && values <= BATCH_VALUES
     });
-    fitting.count().max(1)
+    batch.count().max(1)
 }

@@ -79,9 +79,9 @@ const WATCH_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 #[derive(Debug, Default, PartialEq, Eq)]
 struct CommandOutput {
     /// Text for standard output.
-    out: String,
+    stdout: String,
     /// Text for standard error.
-    note: String,
+    stderr: String,
 }
 
 /// Runs one command and returns its exit code.
@@ -116,18 +116,30 @@ fn print_result(
     result: Result<CommandOutput, CommandError>,
     style: Style,
 ) -> ExitCode {
-    let (CommandOutput { out, note }, code) = match result {
+    let (
+        CommandOutput {
+            stdout: stdout_text,
+            stderr: stderr_text,
+        },
+        code,
+    ) = match result {
         Ok(output) => (output, 0),
         Err(error) => {
-            let out = error.stdout_text().to_owned();
-            let note = format!("umbel {program}: {error}\n");
-            (CommandOutput { out, note }, error.exit_code())
+            let stdout_text = error.stdout_text().to_owned();
+            let stderr_text = format!("umbel {program}: {error}\n");
+            (
+                CommandOutput {
+                    stdout: stdout_text,
+                    stderr: stderr_text,
+                },
+                error.exit_code(),
+            )
         },
     };
 
-    let written = output::print(&style.convert(out));
-    drop(stderr().write_all(escape_lines(&note).as_bytes()));
-    if let Err(error) = written {
+    let write_result = output::print(&style.convert(stdout_text));
+    drop(stderr().write_all(escape_lines(&stderr_text).as_bytes()));
+    if let Err(error) = write_result {
         output::print_error(format_args!("{error:#}"));
         return ExitCode::FAILURE;
     }
@@ -145,7 +157,7 @@ fn redraw(result: &mut Result<CommandOutput, CommandError>, style: Style) -> boo
         ""
     };
     let page = escape_output(
-        &style.convert_next(std::mem::take(&mut output.out)),
+        &style.convert_next(std::mem::take(&mut output.stdout)),
         style.is_colored,
     );
 
@@ -235,12 +247,12 @@ struct ListResult {
 
 impl ListResult {
     fn print(self, style: Style, show: impl Fn(&Value, Style) -> String) -> CommandOutput {
-        let mut note = String::new();
+        let mut stderr = String::new();
         let mut body = json!({ "items": self.items });
         if self.has_more {
-            note.push_str("there are more: use --limit or --all\n");
+            stderr.push_str("there are more: use --limit or --all\n");
         }
-        note.push_str(&missing_shards_note(&self.missing));
+        stderr.push_str(&missing_shards_note(&self.missing));
 
         if let (Some(body), false) = (body.as_object_mut(), self.missing.is_empty()) {
             body.insert("missing_shards".to_owned(), json!(self.missing));
@@ -249,8 +261,8 @@ impl ListResult {
             body.insert("configured".to_owned(), self.configured);
         }
 
-        let out = style.render(&body, show);
-        CommandOutput { out, note }
+        let stdout = style.render(&body, show);
+        CommandOutput { stdout, stderr }
     }
 }
 
@@ -265,8 +277,8 @@ fn missing_shards_note(shards: &BTreeSet<u64>) -> String {
 }
 
 /// Combines `--limit` and `--all` into the maximum number of entries.
-const fn effective_limit(limit: usize, all: bool) -> usize {
-    if all { usize::MAX } else { limit }
+const fn effective_limit(limit: usize, is_unlimited: bool) -> usize {
+    if is_unlimited { usize::MAX } else { limit }
 }
 
 /// Fetches pages until it has `limit` entries or the list ends.
@@ -309,16 +321,16 @@ async fn list(
     }
 }
 
-fn stderr_output(note: String) -> CommandOutput {
+fn stderr_output(stderr: String) -> CommandOutput {
     CommandOutput {
-        note,
+        stderr,
         ..CommandOutput::default()
     }
 }
 
 fn stdout_output(out: String) -> CommandOutput {
     CommandOutput {
-        out,
+        stdout: out,
         ..CommandOutput::default()
     }
 }

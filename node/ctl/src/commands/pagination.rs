@@ -41,7 +41,7 @@ impl Page {
         path: &[&str],
         filter: Vec<(&'static str, String)>,
     ) -> Result<ListResult, CommandError> {
-        self.arrange(list(client, path, filter, self.entries_to_read()).await?)
+        self.sort_and_limit(list(client, path, filter, self.entries_to_read()).await?)
     }
 
     pub(super) const fn entries_to_read(&self) -> usize {
@@ -53,7 +53,10 @@ impl Page {
     }
 
     /// Sorts the entries, and then applies the limit.
-    pub(super) fn arrange(&self, mut listing: ListResult) -> Result<ListResult, CommandError> {
+    pub(super) fn sort_and_limit(
+        &self,
+        mut listing: ListResult,
+    ) -> Result<ListResult, CommandError> {
         let Some(order) = &self.sort else {
             return Ok(listing);
         };

@@ -76,8 +76,8 @@ pub(super) async fn run(
                 )
             });
             Ok(CommandOutput {
-                out,
-                note: missing_nodes_note(&body),
+                stdout: out,
+                stderr: missing_nodes_note(&body),
             })
         },
     }

@@ -59,7 +59,7 @@ pub(super) async fn history(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let document = client.document(&shadow.path("versions"), &[]).await?;
-    let out = if style.is_structured() {
+    let stdout = if style.is_structured() {
         pretty_document(&document)
     } else {
         let rows = list(&document, "items").iter().flat_map(rows);
@@ -70,13 +70,13 @@ pub(super) async fn history(
         )
     };
 
-    let note = match number(&document, "dropped") {
+    let stderr = match number(&document, "dropped") {
         0 => String::new(),
         dropped => format!(
             "older changes that are no longer stored or are outside your scope: {dropped}\n"
         ),
     };
-    Ok(CommandOutput { out, note })
+    Ok(CommandOutput { stdout, stderr })
 }
 
 pub(super) async fn revert(
@@ -89,13 +89,13 @@ pub(super) async fn revert(
         None => undo(client, args).await?,
     };
 
-    let mut note = schema_warning(&response);
+    let mut stderr = schema_warning(&response);
     for pointer in items(&response, "removed").map(text) {
-        note.extend([pointer.as_str(), " was removed, which sends no delta: the device keeps its value until you set another\n"]);
+        stderr.extend([pointer.as_str(), " was removed, which sends no delta: the device keeps its value until you set another\n"]);
     }
     Ok(CommandOutput {
-        out: style.render(&response, show_written),
-        note,
+        stdout: style.render(&response, show_written),
+        stderr,
     })
 }
 
@@ -107,8 +107,8 @@ pub(super) async fn clear(
         .send(Method::DELETE, &shadow.path("versions"), &[], None, None)
         .await?;
     Ok(CommandOutput {
-        out: String::new(),
-        note: format!(
+        stdout: String::new(),
+        stderr: format!(
             "deleted the history of the shadow {} of {}\n",
             shadow.name, shadow.device
         ),
@@ -205,20 +205,25 @@ fn rows(version: &Json) -> Vec<Vec<Cell>> {
     let author = ["/author/kind", "/author/name"]
         .map(|pointer| summary.pointer(pointer).map(text).unwrap_or_default())
         .join(" ");
-    let followed = match summary.get("status").and_then(Value::as_str) {
+    let status_field = match summary.get("status").and_then(Value::as_str) {
         Some("pending" | "superseded") => "status",
         _ => "followed_at",
     };
-    let mut first = Some([
+    let mut first_row_cells = Some([
         cell(&summary, "version"),
         cell(&summary, "at"),
         Cell::new(author.trim()),
-        cell(&summary, followed),
+        cell(&summary, status_field),
     ]);
 
     let rows = describe(version).into_iter().map(|line| {
-        let start = first.take().unwrap_or_else(|| [""; 4].map(Cell::new));
-        start.into_iter().chain([Cell::new(&line)]).collect()
+        let leading_cells = first_row_cells
+            .take()
+            .unwrap_or_else(|| [""; 4].map(Cell::new));
+        leading_cells
+            .into_iter()
+            .chain([Cell::new(&line)])
+            .collect()
     });
     rows.collect()
 }

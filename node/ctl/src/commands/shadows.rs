@@ -129,10 +129,10 @@ pub(super) async fn run(
                 .send(method, &path, &[], Some(body), if_version)
                 .await?;
 
-            let note = unknown_device_note(client, &device, &name).await
+            let stderr = unknown_device_note(client, &device, &name).await
                 + schema_warning(&response).as_str();
-            let out = style.render(&response, show_written);
-            Ok(CommandOutput { out, note })
+            let stdout = style.render(&response, show_written);
+            Ok(CommandOutput { stdout, stderr })
         },
     }
 }

@@ -49,7 +49,7 @@ pub(super) async fn run(
     command: SinkCommand,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let (body, out) = match &command {
+    let (body, stdout) = match &command {
         SinkCommand::Resource(verb) => {
             return catalog::run(client, Kind::Sink, verb.clone(), style).await;
         },
@@ -57,14 +57,14 @@ pub(super) async fn run(
         SinkCommand::DeadLetters { name, limit } => {
             let query = [("limit", limit.min(&1000).to_string())];
             let body = client.get(&path(name), &query).await?;
-            let out = style.render(&body, dead_letters);
-            (body, out)
+            let stdout = style.render(&body, dead_letters);
+            (body, stdout)
         },
         SinkCommand::Retry { name } => {
             let path = [&path(name)[..], &["retry"]].concat();
             let body = client.send(Method::POST, &path, &[], None, None).await?;
-            let out = style.render(&body, |body, _| count_summary(body, "to be sent again"));
-            (body, out)
+            let stdout = style.render(&body, |body, _| count_summary(body, "to be sent again"));
+            (body, stdout)
         },
         SinkCommand::Purge { name } => {
             confirm(
@@ -74,13 +74,13 @@ pub(super) async fn run(
             let body = client
                 .send(Method::DELETE, &path(name), &[], None, None)
                 .await?;
-            let out = style.render(&body, |body, _| count_summary(body, "deleted"));
-            (body, out)
+            let stdout = style.render(&body, |body, _| count_summary(body, "deleted"));
+            (body, stdout)
         },
     };
 
-    let note = missing_nodes_note(&body);
-    Ok(CommandOutput { out, note })
+    let stderr = missing_nodes_note(&body);
+    Ok(CommandOutput { stdout, stderr })
 }
 
 async fn test(client: &Client, name: &str, style: Style) -> Result<CommandOutput, CommandError> {
@@ -146,7 +146,7 @@ pub(super) fn table(body: &Value, style: Style) -> String {
         "LAST ERROR",
     ];
 
-    let row = |sink: &Value| {
+    let to_row = |sink: &Value| {
         let status = &sink["status"];
         let color = match status["state"].as_str() {
             Some("ok") => Color::Good,
@@ -167,7 +167,7 @@ pub(super) fn table(body: &Value, style: Style) -> String {
             cell(status, "waiting"),
             Cell::new(&format!("{lag:.0}s")),
         ];
-        let counts = [
+        let count_fields = [
             "delivered",
             "received",
             "retries",
@@ -175,7 +175,7 @@ pub(super) fn table(body: &Value, style: Style) -> String {
             "skipped",
             "dead_letters",
         ];
-        cells.extend(counts.iter().map(|field| cell(status, field)));
+        cells.extend(count_fields.iter().map(|field| cell(status, field)));
 
         let error = status.get("last_error").map(|error| {
             let at = text(&error["at"]);
@@ -187,12 +187,12 @@ pub(super) fn table(body: &Value, style: Style) -> String {
     };
 
     let first = items(body, "items").next();
-    let note = first
+    let warning = first
         .map(|first| missing_nodes_note(&first["status"]))
         .unwrap_or_default();
     columns(
         &headers,
-        items(body, "items").map(row).collect(),
+        items(body, "items").map(to_row).collect(),
         style.is_colored,
-    ) + &note
+    ) + &warning
 }

@@ -127,8 +127,10 @@ pub(super) async fn run(
 
             let expires_at = created.get("expires_at").map(text).unwrap_or_default();
             Ok(CommandOutput {
-                out: style.render(&created, |created, _| text(&created["token"]) + "\n"),
-                note: format!("at the site, before {expires_at}: umbel ctl site-link join TOKEN\n"),
+                stdout: style.render(&created, |created, _| text(&created["token"]) + "\n"),
+                stderr: format!(
+                    "at the site, before {expires_at}: umbel ctl site-link join TOKEN\n"
+                ),
             })
         },
         Some(LinkCommand::Join {
@@ -186,7 +188,7 @@ async fn links(client: &Client, style: Style) -> Result<CommandOutput, CommandEr
     let mut output = stdout_output(style.render(&links, table));
     if !style.is_structured() && items(&links, "items").next().is_none() {
         output
-            .note
+            .stderr
             .push_str("no edge site is linked; `umbel ctl site list` lists all sites\n");
     }
     Ok(output)
@@ -397,10 +399,10 @@ pub(super) async fn zones(
     let unzoned = zones.get("without").filter(|devices| **devices != 0);
 
     Ok(CommandOutput {
-        out: style.render(&zones, |zones, style| {
+        stdout: style.render(&zones, |zones, style| {
             show::field_table(zones, &fields, style)
         }),
-        note: unzoned
+        stderr: unzoned
             .map(|devices| format!("devices in no zone: {devices}\n"))
             .unwrap_or_default(),
     })

@@ -119,18 +119,18 @@ pub(super) async fn status(
     }
 
     let noun = prefix.strip_suffix(':').unwrap_or("stream");
-    let out = match name {
+    let stdout = match name {
         None => style.render(&body, table),
         Some(name) => {
             let selected = items(&body, "items").find(|stream| stream["name"] == name.as_str());
             // The built-in stream always exists, but is listed only after its first frame.
-            let idle = (prefix.is_empty() && name == F2_SENSORS).then(|| {
+            let idle_stream = (prefix.is_empty() && name == F2_SENSORS).then(|| {
                 json!({
                     "name": F2_SENSORS, "built_in": true, "disabled": false, "messages": 0, "reports": 0, "failures": 0,
                     "dropped": 0, "last_message_at": null, "last_failure": null,
                 })
             });
-            let selected = selected.or(idle.as_ref());
+            let selected = selected.or(idle_stream.as_ref());
             let missing = || {
                 CommandError::from_response(
                     404,
@@ -142,15 +142,15 @@ pub(super) async fn status(
     };
 
     let missing = items(&body, "missing_nodes");
-    let note = missing.map(|node| {
+    let warnings = missing.map(|node| {
         format!(
             "node {} did not answer: its counts are missing\n",
             text(node)
         )
     });
     Ok(CommandOutput {
-        out,
-        note: note.collect::<Vec<_>>().concat(),
+        stdout,
+        stderr: warnings.collect::<Vec<_>>().concat(),
     })
 }
 
@@ -199,12 +199,12 @@ fn show_stream(stream: &Value, style: Style) -> String {
 }
 
 fn name(stream: &Value) -> Cell {
-    let note = if stream["disabled"] == true {
+    let suffix = if stream["disabled"] == true {
         " (disabled)"
     } else {
         ""
     };
-    Cell::new(&format!("{}{note}", text(&stream["name"])))
+    Cell::new(&format!("{}{suffix}", text(&stream["name"])))
 }
 
 /// Formats a device's latest metric values. Empty if it has none.

@@ -85,7 +85,7 @@ async fn devices_are_listed_as_a_table_or_as_json() {
     let filters = [
         "devices", "--state", "online", "--type", "camera", "--tag", "a=b c", "-q", "site:hq",
     ];
-    let table = ctl(&url, &filters).await.expect("listed").out;
+    let table = ctl(&url, &filters).await.expect("listed").stdout;
     let lines: Vec<_> = table.lines().collect();
     assert!(lines[0].starts_with("ID  STATE   SINCE"), "{table}");
     assert!(
@@ -101,7 +101,7 @@ async fn devices_are_listed_as_a_table_or_as_json() {
     let json = ctl(&url, &["devices", "-o", "json"])
         .await
         .expect("listed")
-        .out;
+        .stdout;
     let value: Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!(value["items"][0]["id"], "a");
 }
@@ -121,9 +121,9 @@ async fn devices_are_counted_instead_of_listed() {
     assert!(error.to_string().contains("at least 7"), "{error}");
 
     let offline = ["devices", "state:offline", "--count"];
-    assert_eq!(ctl(&url, &offline).await.expect("counted").out, "7\n");
+    assert_eq!(ctl(&url, &offline).await.expect("counted").stdout, "7\n");
     let by_site = ["devices", "state:offline", "--by", "site"];
-    let table = ctl(&url, &by_site).await.expect("counted").out;
+    let table = ctl(&url, &by_site).await.expect("counted").stdout;
     assert_eq!(table, "SITE    DEVICES\nhq      5\nplant   1\n(none)  1\n");
 
     let received = received.lock().expect("not poisoned");
@@ -147,7 +147,7 @@ async fn all_pages_are_read_when_asked() {
     .await;
     let all_pages = ctl(&url, &["clients", "--all"]).await.expect("listed");
     assert_eq!(
-        (all_pages.out.lines().count(), all_pages.note.as_str()),
+        (all_pages.stdout.lines().count(), all_pages.stderr.as_str()),
         (3, "")
     );
     assert!(requests.lock().expect("not poisoned")[1].contains("cursor=c1"));
@@ -155,7 +155,7 @@ async fn all_pages_are_read_when_asked() {
     let first_page = ctl(&url, &["clients", "--limit", "1"])
         .await
         .expect("listed");
-    assert!(first_page.note.contains("there are more"));
+    assert!(first_page.stderr.contains("there are more"));
 }
 
 #[tokio::test]
@@ -175,7 +175,7 @@ async fn a_shadow_is_merged_or_replaced_at_a_version() {
         "3",
     ];
     let output = ctl(&url, &set).await.expect("set");
-    assert_eq!((&*output.out, &*output.note), ("version  4\n", ""));
+    assert_eq!((&*output.stdout, &*output.stderr), ("version  4\n", ""));
 
     let replace = [
         "shadow",
@@ -186,7 +186,7 @@ async fn a_shadow_is_merged_or_replaced_at_a_version() {
         "null",
         "--replace",
     ];
-    let note = ctl(&url, &replace).await.expect("set").note;
+    let note = ctl(&url, &replace).await.expect("set").stderr;
     assert!(note.contains("there is no device d yet"), "{note}");
 
     let requests = requests.lock().expect("not poisoned");
@@ -226,7 +226,7 @@ async fn one_device_and_one_shadow_are_shown_in_full() {
     let certificates =
         r#"{"items":[{"id":"c","status":"active","not_after":"2020-01-01T00:00:00Z"}]}"#;
     let (url, _asked) = server(vec![(200, device), (200, certificates), (200, shadow)]).await;
-    let out = ctl(&url, &["device", "a"]).await.expect("shown").out;
+    let out = ctl(&url, &["device", "a"]).await.expect("shown").stdout;
     for expected in [
         "offline (flapping)",
         "EXPIRED",
@@ -236,7 +236,10 @@ async fn one_device_and_one_shadow_are_shown_in_full() {
     ] {
         assert!(out.contains(expected), "{out}");
     }
-    let out = ctl(&url, &["shadow", "get", "a"]).await.expect("shown").out;
+    let out = ctl(&url, &["shadow", "get", "a"])
+        .await
+        .expect("shown")
+        .stdout;
     assert!(
         out.contains("version  2\n") && out.contains("\ndelta\n{\n  \"x\": 1\n}\n"),
         "{out}"
@@ -250,7 +253,7 @@ async fn kick_reports_only_on_stderr() {
         .await
         .expect("kicked");
     assert_eq!(
-        (output.out.as_str(), output.note.as_str()),
+        (output.stdout.as_str(), output.stderr.as_str()),
         ("", "disconnected a/b\n")
     );
     let first = requests.lock().expect("not poisoned")[0].clone();
@@ -265,7 +268,7 @@ async fn a_passing_check_with_a_warning_is_degraded() {
     responses.extend([(403, "{}"); 6]);
     let (url, _requests) = server(responses).await;
 
-    let shown = ctl(&url, &["status"]).await.expect("ready").out;
+    let shown = ctl(&url, &["status"]).await.expect("ready").stdout;
     assert!(shown.contains("links  DEGRADED  cut"), "{shown}");
     assert!(!shown.contains("warning: cut"), "{shown}");
 }
@@ -293,7 +296,7 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
         (503, "{}"),
     ])
     .await;
-    let shown = ctl(&url, &["status"]).await.expect("ready").out;
+    let shown = ctl(&url, &["status"]).await.expect("ready").stdout;
     for part in [
         "storage  ok",
         "nodes     UNKNOWN",
@@ -364,7 +367,7 @@ const NODES: &str = r#"{"items":[
 #[tokio::test]
 async fn node_list_shows_down_nodes_and_reasons() {
     let (url, _) = server(vec![(200, NODES)]).await;
-    let table = ctl(&url, &["nodes"]).await.expect("listed").out;
+    let table = ctl(&url, &["nodes"]).await.expect("listed").stdout;
     let lines: Vec<_> = table.lines().collect();
     assert!(
         lines[1].starts_with('2') && lines[1].ends_with("the link is refused"),
@@ -385,14 +388,14 @@ async fn shard_list_shows_owner_and_replica_lag() {
         {"id":1,"state":"ok","why":[],"owner":1,"preferred":1,"term":4,"planned":[1],
         "copies":[{"node":1,"role":"owner","applied":5,"lag":0,"damage":null}]}]}"#;
     let (url, _) = server(vec![(200, shards), (200, shards)]).await;
-    let table = ctl(&url, &["shards"]).await.expect("listed").out;
+    let table = ctl(&url, &["shards"]).await.expect("listed").stdout;
     assert!(table.contains("1 candidate, 2 unknown"), "{table}");
     assert!(table.contains("1 of 3 copies answers"), "{table}");
 
     let unhealthy = ctl(&url, &["shards", "--trouble"])
         .await
         .expect("listed")
-        .out;
+        .stdout;
     assert_eq!(unhealthy.lines().count(), 2, "{unhealthy}");
 }
 
@@ -423,9 +426,9 @@ async fn a_drain_waits_until_nothing_is_left() {
 
     let output = ctl(&url, &["drain", "2", "--wait"]).await.expect("drained");
     assert!(
-        output.note.contains("node 2 owns no shard"),
+        output.stderr.contains("node 2 owns no shard"),
         "{}",
-        output.note
+        output.stderr
     );
     assert_eq!(requests.lock().expect("not poisoned").len(), request_count);
     let first = requests.lock().expect("not poisoned")[0].clone();
@@ -457,18 +460,18 @@ async fn removal_reports_moving_replicas_and_can_wait() {
     let (url, _) = server(vec![(204, ""), (200, left)]).await;
     let done = ctl(&url, &["remove", "2"]).await.expect("begun");
     assert!(
-        done.note.contains("replicas of node 2 move"),
+        done.stderr.contains("replicas of node 2 move"),
         "{}",
-        done.note
+        done.stderr
     );
     let (url, _) = server(vec![(200, left), (204, ""), (200, left), (200, gone)]).await;
     let done = ctl(&url, &["remove", "2", "--wait"])
         .await
         .expect("removed");
     assert!(
-        done.note.contains("removed from the cluster"),
+        done.stderr.contains("removed from the cluster"),
         "{}",
-        done.note
+        done.stderr
     );
 }
 
@@ -479,7 +482,7 @@ async fn removing_the_contacted_node_succeeds_when_it_exits() {
     let done = ctl(&url, &["remove", "2", "--wait"])
         .await
         .expect("removed");
-    assert!(done.note.contains("has exited"), "{}", done.note);
+    assert!(done.stderr.contains("has exited"), "{}", done.stderr);
     let other = r#"{"items":[{"id":2,"is_me":false,"state":"draining","draining":true}]}"#;
     let (url, _) = server(vec![(200, other), (204, ""), (200, other)]).await;
     let failure = ctl(&url, &["remove", "2", "--wait"]).await;
@@ -493,7 +496,7 @@ async fn a_token_is_all_that_is_printed() {
     let output = ctl(&url, &["token", "create", "--ttl", "10m"])
         .await
         .expect("made");
-    assert_eq!(output.out, "t-1\n");
+    assert_eq!(output.stdout, "t-1\n");
     assert!(requests.lock().expect("not poisoned")[0].contains(r#"{"ttl_seconds":600}"#));
 }
 
@@ -515,9 +518,9 @@ async fn a_rotation_waits_until_the_old_key_is_refused() {
         .await
         .expect("rotated");
     assert!(
-        output.note.contains("the old one is refused"),
+        output.stderr.contains("the old one is refused"),
         "{}",
-        output.note
+        output.stderr
     );
     let requests = requests.lock().expect("not poisoned").clone();
     assert_eq!(requests.len(), 5);
@@ -527,7 +530,11 @@ async fn a_rotation_waits_until_the_old_key_is_refused() {
     let dry_run = ctl(&url, &["rotate-gossip-key", "--dry-run"])
         .await
         .expect("shown");
-    assert!(dry_run.out.contains("is replacing"), "{}", dry_run.out);
+    assert!(
+        dry_run.stdout.contains("is replacing"),
+        "{}",
+        dry_run.stdout
+    );
     assert!(requests.lock().expect("not poisoned")[0].starts_with("GET "));
 }
 
@@ -545,16 +552,20 @@ async fn a_node_is_replaced_after_a_time_or_never() {
 
     let set = ctl(&url, &["replace-after", "6h"]).await.expect("set");
     assert!(
-        set.note.contains("down for 6h") && set.note.contains("with 3 nodes there is no spare"),
+        set.stderr.contains("down for 6h") && set.stderr.contains("with 3 nodes there is no spare"),
         "{}",
-        set.note
+        set.stderr
     );
     assert!(requests.lock().expect("not poisoned")[0].ends_with(r#"{"seconds":21600}"#));
 
     let current = ctl(&url, &["replace-after"]).await.expect("shown");
-    assert_eq!(current.out, "6h\n");
+    assert_eq!(current.stdout, "6h\n");
     let never = ctl(&url, &["replace-after"]).await.expect("shown");
-    assert_eq!(never.out, "never\n");
-    assert!(never.note.contains("until it is removed"), "{}", never.note);
+    assert_eq!(never.stdout, "never\n");
+    assert!(
+        never.stderr.contains("until it is removed"),
+        "{}",
+        never.stderr
+    );
     assert!(Cli::try_parse_from(["ctl", "replace-after", "soon"]).is_err());
 }

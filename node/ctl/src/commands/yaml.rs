@@ -67,7 +67,9 @@ fn write_text(out: &mut String, text: &str) {
         && text
             .chars()
             .all(|c| c.is_alphanumeric() || " _-./".contains(c))
-        && !KEYWORDS.iter().any(|word| text.eq_ignore_ascii_case(word));
+        && !KEYWORDS
+            .iter()
+            .any(|keyword| text.eq_ignore_ascii_case(keyword));
     if is_bare {
         return out.push_str(text);
     }

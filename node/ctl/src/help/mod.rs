@@ -99,16 +99,16 @@ fn replacement(name: &str) -> Option<&'static str> {
 }
 
 /// All kinds share their verbs, so "List resources" becomes "List sites" here.
-fn name_the_kind(verb: Command, kind: Option<Kind>) -> Command {
-    let Some(kind) = kind else { return verb };
+fn name_the_kind(subcommand: Command, kind: Option<Kind>) -> Command {
+    let Some(kind) = kind else { return subcommand };
     let [singular, plural] = [kind.singular(), kind.plural()].map(|noun| noun.replace('-', " "));
-    let about = about(&verb)
+    let about = about_text(&subcommand)
         .replace("resources", &plural)
         .replace("resource", &singular);
-    verb.about(about)
+    subcommand.about(about)
 }
 
-fn about(command: &Command) -> String {
+fn about_text(command: &Command) -> String {
     command
         .get_about()
         .map(ToString::to_string)
@@ -136,7 +136,7 @@ fn list_subcommands(command: Command, path: &str) -> Command {
     let summary = |child: &Command| {
         row(
             child.get_name(),
-            about(child).split(". ").next().unwrap_or_default(),
+            about_text(child).split(". ").next().unwrap_or_default(),
         )
     };
 

@@ -328,11 +328,11 @@ fn read_entry(row: &mut RowReader<'_>) -> Option<Entry> {
     let kind = *Kind::ALL.get(usize::from(row.u8()?))?;
     let is_presence = row.u8()? != 0;
 
-    let presence = Event::Presence {
+    let presence_event = Event::Presence {
         before: read_presence(row)?,
         after: read_presence(row)?,
     };
-    let note = Event::Note {
+    let note_event = Event::Note {
         kind,
         summary: row.text()?.to_owned(),
         details: row.text()?.to_owned(),
@@ -340,7 +340,11 @@ fn read_entry(row: &mut RowReader<'_>) -> Option<Entry> {
     Some(Entry {
         at,
         received,
-        event: if is_presence { presence } else { note },
+        event: if is_presence {
+            presence_event
+        } else {
+            note_event
+        },
     })
 }
 

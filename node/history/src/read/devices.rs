@@ -65,9 +65,10 @@ struct Page<'a> {
 impl Page<'_> {
     /// Returns the device's cutoff, or `None` if its records cannot change the page.
     fn candidate(&self, device: &str) -> Option<u64> {
-        let fits =
+        let is_within_page =
             self.names.len() < self.limit || Some(device) < self.names.last().map(String::as_str);
-        let is_candidate = fits && Some(device) > self.after && !self.names.contains(device);
+        let is_candidate =
+            is_within_page && Some(device) > self.after && !self.names.contains(device);
         is_candidate.then(|| self.shared.cutoff(device).millis())
     }
 

@@ -25,7 +25,7 @@ pub(super) fn page(
     let context = QueryContext::new();
     let scan = Scan::for_devices(&shared.samples, devices, range.millis(), &context);
     let mut result = QueryResult::default();
-    let mut trim_at = 2 * limit as usize;
+    let mut trim_threshold = 2 * limit as usize;
 
     for (device, target) in (0..).zip(devices) {
         let from = match after {
@@ -54,11 +54,14 @@ pub(super) fn page(
                     }));
             });
 
-            if result.samples.len() > trim_at {
+            if result.samples.len() > trim_threshold {
                 result.trim_samples(limit);
-                trim_at = 2 * result.samples.len();
-                let cut = result.cut.filter(|cut| cut.device == device);
-                scan_range.set((from.millis(), cut.map_or(0, |cut| cut.at.millis() + 1)));
+                trim_threshold = 2 * result.samples.len();
+                let cutoff = result.cut.filter(|cutoff| cutoff.device == device);
+                scan_range.set((
+                    from.millis(),
+                    cutoff.map_or(0, |cutoff| cutoff.at.millis() + 1),
+                ));
             }
             decoded
         });

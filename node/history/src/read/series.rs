@@ -63,7 +63,7 @@ pub(super) fn buckets(
         metrics: BTreeMap::new(),
         count: 0,
         names_left: usize::MAX,
-        cut: None,
+        cutoff: None,
     };
     let names_max = names_max(devices.len(), range, step, by_device);
 
@@ -90,7 +90,7 @@ pub(super) fn buckets(
         }
     }
 
-    context.finish(totals.into_answer())
+    context.finish(totals.into_query_result())
 }
 
 /// Returns the number of names at which a device is truncated. `None` means that the caller can
@@ -185,7 +185,7 @@ struct Totals {
     count: usize,
     /// Number of new names that the current device may still add.
     names_left: usize,
-    cut: Option<Position>,
+    cutoff: Option<Position>,
 }
 
 impl Totals {
@@ -200,7 +200,7 @@ impl Totals {
         if !self.metrics.contains_key(metric) {
             let Some(names_left) = self.names_left.checked_sub(1) else {
                 let at = Timestamp::from_millis(from);
-                self.cut = Some(Position {
+                self.cutoff = Some(Position {
                     device,
                     at,
                     received: at,
@@ -226,7 +226,7 @@ impl Totals {
         }
     }
 
-    fn into_answer(self) -> QueryResult {
+    fn into_query_result(self) -> QueryResult {
         let buckets = self.metrics.into_iter().flat_map(|(metric, buckets)| {
             buckets
                 .into_iter()
@@ -240,7 +240,7 @@ impl Totals {
 
         let mut result = QueryResult {
             buckets: buckets.collect(),
-            cut: self.cut,
+            cut: self.cutoff,
             exceeded: (self.count > BUCKETS_MAX).then_some(LimitExceeded::Size),
             ..QueryResult::default()
         };

@@ -39,7 +39,7 @@ fn the_first_later_change_gives_the_state_at_a_past_time() {
     let mut bed = Fixture::with_outages();
     bed.restart(|_| {});
     let named = Devices::Named(vec![target("a"), target("b"), target("c")]);
-    let halves = KeyRange::ALL.halves().unwrap().map(Devices::Share);
+    let halves = KeyRange::ALL.split_in_half().unwrap().map(Devices::Share);
     for parts in [&[named][..], &halves] {
         let mut all = QueryResult::default();
         for devices in parts {

@@ -94,8 +94,8 @@ impl Journal {
 
     /// Deletes the files before `first_needed`; all if none is needed.
     pub(super) fn trim(&mut self, folder: &Folder, first_needed: Option<u64>) -> io::Result<()> {
-        let open = self.open_file.as_ref().map(|_| self.last);
-        let first_needed = first_needed.or(open).unwrap_or(u64::MAX);
+        let open_file_number = self.open_file.as_ref().map(|_| self.last);
+        let first_needed = first_needed.or(open_file_number).unwrap_or(u64::MAX);
         while let Some(oldest) = self
             .numbers
             .front()

@@ -223,7 +223,7 @@ impl Totals {
 struct HourlyWriter<'a> {
     folder: &'a Folder,
     periods: BTreeMap<u64, Period>,
-    open: BTreeMap<Period, Partition>,
+    open_partitions: BTreeMap<Period, Partition>,
 }
 
 impl<'a> HourlyWriter<'a> {
@@ -231,7 +231,7 @@ impl<'a> HourlyWriter<'a> {
         Self {
             folder,
             periods: BTreeMap::new(),
-            open: BTreeMap::new(),
+            open_partitions: BTreeMap::new(),
         }
     }
 
@@ -247,7 +247,7 @@ impl<'a> HourlyWriter<'a> {
         let folder = self.folder;
         let period = self.periods.entry(day);
         let period: &Period = period.or_insert_with(|| folder.period(day));
-        let put = |partition: &mut Partition| {
+        let put_row = |partition: &mut Partition| {
             let row = Row {
                 device,
                 source,
@@ -257,19 +257,19 @@ impl<'a> HourlyWriter<'a> {
             partition.put(id, &row.encode())
         };
 
-        let result = match self.open.entry(period.clone()) {
-            Entry::Occupied(open) => put(open.into_mut()),
-            Entry::Vacant(closed) => Partition::write(folder, &period.path)
-                .and_then(|created| put(closed.insert(created))),
+        let result = match self.open_partitions.entry(period.clone()) {
+            Entry::Occupied(occupied) => put_row(occupied.into_mut()),
+            Entry::Vacant(vacant) => Partition::write(folder, &period.path)
+                .and_then(|partition| put_row(vacant.insert(partition))),
         };
         result.map_err(|error| {
-            self.open.remove(period);
+            self.open_partitions.remove(period);
             quarantine_month(folder, period, error)
         })
     }
 
     fn commit(self) -> Result<(), FileError> {
-        for (period, partition) in self.open {
+        for (period, partition) in self.open_partitions {
             let committed = partition.commit();
             committed.map_err(|error| quarantine_month(self.folder, &period, error))?;
         }

@@ -133,13 +133,13 @@ pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), P
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
     let mut parts = content_type.split(';').map(str::trim);
-    let essence = parts.next().unwrap_or_default();
-    let matches_type = |name: &&str| essence.eq_ignore_ascii_case(name);
+    let media_type = parts.next().unwrap_or_default();
+    let matches_type = |name: &&str| media_type.eq_ignore_ascii_case(name);
 
-    let cause = if essence.is_empty() {
+    let cause = if media_type.is_empty() {
         "the request has no Content-Type".to_owned()
     } else if !accepted.iter().any(matches_type) {
-        format!("the Content-Type is `{essence}`")
+        format!("the Content-Type is `{media_type}`")
     } else if let Some(charset) = parts.find_map(unsupported_charset) {
         format!("the charset is `{charset}`, but only UTF-8 is supported")
     } else {

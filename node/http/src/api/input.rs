@@ -200,15 +200,19 @@ impl Parameters {
     }
 
     /// Rejects unknown parameters, and repeats of those in `single`.
-    pub(super) fn allow_only(&self, single: &[&str], repeated: &[&str]) -> Result<(), Problem> {
+    pub(super) fn allow_only(
+        &self,
+        single_names: &[&str],
+        repeatable_names: &[&str],
+    ) -> Result<(), Problem> {
         for (index, (name, _)) in self.pairs.iter().enumerate() {
             let pointer = format!("query:{name}");
-            if single.contains(&name.as_str()) {
+            if single_names.contains(&name.as_str()) {
                 if self
                     .pairs
                     .iter()
                     .take(index)
-                    .any(|(earlier, _)| earlier == name)
+                    .any(|(earlier_name, _)| earlier_name == name)
                 {
                     return Err(Problem::invalid(
                         pointer,
@@ -216,7 +220,7 @@ impl Parameters {
                         format!("the parameter `{name}` is given twice"),
                     ));
                 }
-            } else if !repeated.contains(&name.as_str()) {
+            } else if !repeatable_names.contains(&name.as_str()) {
                 return Err(Problem::invalid(
                     pointer,
                     "unknown",
@@ -228,7 +232,7 @@ impl Parameters {
     }
 
     /// A parameter that is given at most once.
-    pub(super) fn one(&self, name: &str) -> Option<&str> {
+    pub(super) fn first_value(&self, name: &str) -> Option<&str> {
         self.pairs
             .iter()
             .find(|(key, _)| key == name)
@@ -245,7 +249,7 @@ impl Parameters {
 
     /// Returns a text filter after checking its length.
     pub(super) fn text(&self, name: &str) -> Result<Option<String>, Problem> {
-        let Some(text) = self.one(name) else {
+        let Some(text) = self.first_value(name) else {
             return Ok(None);
         };
         if text.is_empty() || text.chars().count() > ATTRIBUTE_FILTER_MAX {
@@ -261,7 +265,7 @@ impl Parameters {
 
     /// `true` or `false`; absent is false.
     pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
-        match self.one(name) {
+        match self.first_value(name) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
             Some(_) => {
@@ -387,7 +391,7 @@ impl QueryValue for bool {
 
 impl QueryValue for Option<String> {
     fn parse(parameters: &Parameters, name: &str) -> Result<Self, Problem> {
-        Ok(parameters.one(name).map(str::to_owned))
+        Ok(parameters.first_value(name).map(str::to_owned))
     }
 }
 

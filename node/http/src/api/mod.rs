@@ -127,7 +127,7 @@ pub fn router(
         rollouts: Arc::default(),
         streams: Arc::new(Pool::new(
             Shares::new(Quota::Streams, limits.quotas.streams)
-                .trusting(&limits.trusted_callers, limits.streams_max),
+                .with_trusted(&limits.trusted_callers, limits.streams_max),
             limits.streams_max,
             limits.quotas.reserved_streams,
             "too many event streams and exports",

@@ -139,10 +139,10 @@ fn verb_of(method: &Method) -> Option<&'static str> {
 }
 
 /// Returns the singular form that entries use.
-pub(crate) fn singular(word: &str) -> String {
-    let kind = Kind::parse(word).map(Kind::singular);
-    let singular = kind.or_else(|| word.strip_suffix('s'));
-    singular.unwrap_or(word).to_owned()
+pub(crate) fn singular(noun: &str) -> String {
+    let kind = Kind::parse(noun).map(Kind::singular);
+    let singular = kind.or_else(|| noun.strip_suffix('s'));
+    singular.unwrap_or(noun).to_owned()
 }
 
 #[cfg(test)]

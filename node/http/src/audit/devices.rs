@@ -13,7 +13,7 @@ use super::{Audit, action::AuditAction, caller_entry};
 pub(crate) struct DeviceAudit {
     audit: Arc<Audit>,
     template: Entry,
-    payer: Option<Arc<str>>,
+    quota_key: Option<Arc<str>>,
 }
 
 impl DeviceAudit {
@@ -21,22 +21,22 @@ impl DeviceAudit {
         audit: &Arc<Audit>,
         request: &mut Request,
         action: &AuditAction,
-        payer: Option<&Arc<str>>,
+        quota_key: Option<&Arc<str>>,
     ) {
         if action.kind == "device-import" {
             let extension = Self {
                 audit: Arc::clone(audit),
                 template: caller_entry(request),
-                payer: payer.cloned(),
+                quota_key: quota_key.cloned(),
             };
             request.extensions_mut().insert(extension);
         }
     }
 
     pub(crate) fn check_quota(&self) -> Result<(), ServiceError> {
-        self.payer
+        self.quota_key
             .iter()
-            .try_for_each(|payer| self.audit.rate.check(payer))
+            .try_for_each(|quota_key| self.audit.rate.check(quota_key))
     }
 
     pub(crate) async fn write(&self, changes: Vec<DeviceChange>) {
@@ -44,10 +44,10 @@ impl DeviceAudit {
             .into_iter()
             .map(|change| self.entry(change))
             .collect();
-        if let Some(payer) = &self.payer {
+        if let Some(quota_key) = &self.quota_key {
             self.audit
                 .rate
-                .charge(payer, entries.iter().map(Entry::estimated_bytes).sum());
+                .charge(quota_key, entries.iter().map(Entry::estimated_bytes).sum());
         }
         self.audit.writer.write_all(&entries).await;
     }

@@ -117,12 +117,12 @@ impl Audit {
         outcome: AuditOutcome,
         entry: Entry,
         provisional: Option<(ShardId, AuditId)>,
-        payer: Option<&str>,
+        quota_key: Option<&str>,
     ) {
         match outcome {
             AuditOutcome::Changed if !is_report(&entry) => {
-                if let Some(payer) = payer {
-                    self.rate.charge(payer, entry.estimated_bytes());
+                if let Some(quota_key) = quota_key {
+                    self.rate.charge(quota_key, entry.estimated_bytes());
                 }
                 match provisional {
                     Some((shard, stamp)) => {
@@ -176,8 +176,8 @@ async fn run_audited(
         return Ok(next.run(request).await);
     };
 
-    let payer = audit.admit(&request)?;
-    DeviceAudit::attach(&audit, &mut request, &action, payer.as_ref());
+    let quota_key = audit.admit(&request)?;
+    DeviceAudit::attach(&audit, &mut request, &action, quota_key.as_ref());
     let share = request.extensions().get::<Share>().cloned();
     let permit = Arc::clone(&audit.changes).try_acquire_owned();
     let permit = permit
@@ -223,10 +223,10 @@ async fn run_audited(
             ..action.entry(base_entry, status, response)
         };
 
-        if let Some(streamed) = response.extensions().get::<StreamOutcome>().cloned() {
+        if let Some(stream_outcome) = response.extensions().get::<StreamOutcome>().cloned() {
             let writer = Arc::clone(&audit.writer);
             drop(tokio::spawn(async move {
-                let status = streamed.end().await;
+                let status = stream_outcome.end().await;
                 writer.write(Entry { status, ..entry }).await;
             }));
             return result;
@@ -234,7 +234,7 @@ async fn run_audited(
 
         let outcome = classify_outcome(&action, status, response);
         let provisional = provisional.and_then(|provisional| provisional.stored());
-        Box::pin(audit.finish(outcome, entry, provisional, payer.as_deref())).await;
+        Box::pin(audit.finish(outcome, entry, provisional, quota_key.as_deref())).await;
         result
     };
 

@@ -66,7 +66,7 @@ pub(super) async fn permit(
                 auth.principal.auth_method != AuthMethod::Anonymous && auth.device.is_none();
             if auth.is_remote || is_user || token(request.headers()).is_some() {
                 auth.require_authenticated(policy, &request)?;
-                auth.reach(Area::Devices, Verb::Write)?
+                auth.require_scope(Area::Devices, Verb::Write)?
             } else {
                 AccessScope::Nothing
             }
@@ -74,11 +74,11 @@ pub(super) async fn permit(
         Permission::Secrets => {
             auth.require_authenticated(policy, &request)?;
             auth.require_credentials()?;
-            auth.reach(Area::Cluster, Verb::Write)?
+            auth.require_scope(Area::Cluster, Verb::Write)?
         },
         Permission::Scoped(area, verb) => {
             auth.require_authenticated(policy, &request)?;
-            let scope = auth.reach(area, verb)?;
+            let scope = auth.require_scope(area, verb)?;
             if area == Area::Catalog(Resource::Site) {
                 authorize_site(&scope, verb, segment("name"))?;
             }
@@ -96,7 +96,7 @@ pub(super) async fn permit(
                 }
                 AccessScope::Everything
             } else {
-                let scope = auth.reach(area, verb)?;
+                let scope = auth.require_scope(area, verb)?;
                 if let AccessScope::Devices(devices) = &scope {
                     let may_be_new = matches!(policy.permission, Permission::DeviceOrNew(..));
                     require_in_scope(services.as_ref(), devices, id, may_be_new).await?;
@@ -165,7 +165,7 @@ impl AuthContext {
     }
 
     /// Returns the device scope of a permission, or 403 if the caller lacks it.
-    pub(crate) fn reach(&self, area: Area, verb: Verb) -> Result<AccessScope, Problem> {
+    pub(crate) fn require_scope(&self, area: Area, verb: Verb) -> Result<AccessScope, Problem> {
         Ok(self.principal.require(area, verb)?.0)
     }
 }

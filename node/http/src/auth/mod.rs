@@ -53,7 +53,7 @@ enum AuthMode {
 
 impl Guard {
     /// Creates the guard for a listener without TLS.
-    pub fn plain(gatekeeper: Arc<dyn Gatekeeper>) -> Self {
+    pub fn without_tls(gatekeeper: Arc<dyn Gatekeeper>) -> Self {
         let mode = AuthMode::Plain;
         Self { gatekeeper, mode }
     }

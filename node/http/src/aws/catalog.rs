@@ -167,8 +167,8 @@ impl AwsResourceType {
         let limit = limit(parameters, "maxResults")?;
         let after = after(parameters)?;
         let resources = read(call, |catalog| {
-            let all = catalog.list(self.kind, after.as_ref());
-            let matching = all.filter(|(name, resource)| predicate(name, resource));
+            let all_resources = catalog.list(self.kind, after.as_ref());
+            let matching = all_resources.filter(|(name, resource)| predicate(name, resource));
             matching
                 .take(limit + 1)
                 .map(|(name, resource)| (name.clone(), Arc::clone(resource)))
@@ -181,8 +181,9 @@ impl AwsResourceType {
 
     pub(super) fn all(self, call: &Call) -> Vec<Named> {
         read(call, |catalog| {
-            let all = catalog.list(self.kind, None);
-            all.map(|(name, resource)| (name.clone(), Arc::clone(resource)))
+            let resources = catalog.list(self.kind, None);
+            resources
+                .map(|(name, resource)| (name.clone(), Arc::clone(resource)))
                 .collect()
         })
     }

@@ -249,7 +249,7 @@ impl AwsError {
         Self::new(Exception::from_code(code), message)
     }
 
-    pub(super) fn is(&self, exception: Exception) -> bool {
+    pub(super) fn is_exception(&self, exception: Exception) -> bool {
         self.exception == exception
     }
 

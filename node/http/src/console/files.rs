@@ -30,10 +30,10 @@ pub(super) struct File {
 }
 
 impl File {
-    pub(super) fn plain(&self) -> io::Result<Bytes> {
-        let mut plain = Vec::new();
-        GzDecoder::new(self.gzip.as_ref()).read_to_end(&mut plain)?;
-        Ok(plain.into())
+    pub(super) fn decompress(&self) -> io::Result<Bytes> {
+        let mut decompressed = Vec::new();
+        GzDecoder::new(self.gzip.as_ref()).read_to_end(&mut decompressed)?;
+        Ok(decompressed.into())
     }
 }
 
@@ -65,8 +65,8 @@ fn members() -> io::Result<BTreeMap<String, &'static [u8]>> {
 }
 
 fn read(path: &Path) -> io::Result<Bytes> {
-    let plain = fs::read(path)?;
+    let contents = fs::read(path)?;
     let mut gzip = Vec::new();
-    GzEncoder::new(plain.as_slice(), Compression::none()).read_to_end(&mut gzip)?;
+    GzEncoder::new(contents.as_slice(), Compression::none()).read_to_end(&mut gzip)?;
     Ok(gzip.into())
 }

@@ -100,7 +100,7 @@ fn serve_file(role: ListenerRole, request: &Request, name: &str) -> Result<Respo
     let body = if use_gzip {
         file.gzip
     } else {
-        file.plain()
+        file.decompress()
             .map_err(|_error| Problem::new(Kind::Internal))?
     };
 

@@ -80,7 +80,7 @@ pub(crate) fn with_middleware(
     let pool = |exhausted| {
         Pool::new(
             Shares::new(Quota::Requests, limits.quotas.requests)
-                .trusting(&limits.trusted_callers, limits.requests_max),
+                .with_trusted(&limits.trusted_callers, limits.requests_max),
             limits.requests_max,
             limits.quotas.reserved_requests,
             exhausted,
@@ -239,7 +239,7 @@ impl MiddlewareState {
 
         let is_stalled = |response: &Response| response.status() == StatusCode::REQUEST_TIMEOUT;
         if !expects_continue && !response.as_ref().is_ok_and(is_stalled) {
-            let drain = async { drain_body(shared_body.rest().await).await };
+            let drain = async { drain_body(shared_body.take_remaining().await).await };
             drop(timeout(self.limits.body_timeout, drain).await);
         }
         response

@@ -30,7 +30,7 @@ impl SharedBody {
     }
 
     /// Returns the unread remainder.
-    pub(super) async fn rest(self) -> Body {
+    pub(super) async fn take_remaining(self) -> Body {
         std::mem::take(&mut *self.0.lock().await)
     }
 }

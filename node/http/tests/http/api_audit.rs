@@ -219,7 +219,9 @@ async fn change_completes_and_is_audited_after_a_disconnect() {
 async fn a_change_is_rejected_if_its_entry_cannot_be_stored_first() {
     let api = Api::new().await;
     // The shards store the audit log, but not the catalog.
-    api.node.ledger.refuse(Some(ProposeError::StorageFull));
+    api.node
+        .ledger
+        .inject_error(Some(ProposeError::StorageFull));
     let answer = api
         .send("PUT", "/api/v1/sites/hq", &[JSON], r#"{"spec":{}}"#)
         .await;
@@ -233,19 +235,21 @@ async fn failed_audit_write_is_retried_without_blocking() {
     api.node.ledger.hold();
     let site = r#"{"spec":{"address":"here"}}"#;
     let fail_after_provisional_entry = async {
-        while api.node.ledger.held() == 0 {
+        while api.node.ledger.held_proposal_count() == 0 {
             sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(api.get("/api/v1/sites/hq").await.status, 404);
         api.node.ledger.release();
-        api.node.ledger.refuse(Some(ProposeError::StorageFull));
+        api.node
+            .ledger
+            .inject_error(Some(ProposeError::StorageFull));
     };
     let change = api.send("PUT", "/api/v1/sites/hq", &[JSON], site);
     let (answer, ()) = tokio::join!(change, fail_after_provisional_entry);
     assert_eq!(answer.status, 201);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(log(&api, "").await, [] as [Value; 0]);
-    api.node.ledger.refuse(None);
+    api.node.ledger.inject_error(None);
     sleep(Duration::from_secs(2)).await;
     assert_eq!(latest(&api).await[6], json!({"address": "here"}));
 }

@@ -75,7 +75,7 @@ pub fn unauthenticated_router(
     limits: &Limits,
     stop: watch::Receiver<bool>,
 ) -> Router {
-    let guard = Guard::plain(Arc::new(LocalOnlyGatekeeper::default()));
+    let guard = Guard::without_tls(Arc::new(LocalOnlyGatekeeper::default()));
     router(Arc::clone(&node.services), guard, limits, stop)
 }
 

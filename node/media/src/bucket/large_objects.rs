@@ -106,7 +106,7 @@ impl Client {
             body_bytes_max: RESPONSE_BYTES_MAX,
             timeout: timeout + Duration::from_secs(body.len() as u64 / BYTES_PER_SECOND_MIN),
         };
-        let attempt = || {
+        let build_request = || {
             let mut request = Request::builder()
                 .method(method.to_str())
                 .uri(url.as_str())
@@ -117,7 +117,7 @@ impl Client {
             let body = Full::new(body.clone()).map_err(|never| match never {});
             (request, body.boxed_unsync())
         };
-        self.call(&attempt, limits).await
+        self.call(&build_request, limits).await
     }
 }
 

@@ -119,13 +119,13 @@ impl Common {
 
     /// Returns the cluster-wide time.
     pub(crate) fn now(&self) -> Timestamp {
-        self.moment().wall
+        self.current_moment().wall
     }
 
     /// Returns the current time for message expiry checks.
-    pub(crate) fn moment(&self) -> Moment {
+    pub(crate) fn current_moment(&self) -> Moment {
         self.furthest_clock
-            .moment(self.clock.shared(), self.clock.tick())
+            .moment_at(self.clock.shared(), self.clock.tick())
     }
 
     /// The shard of a client's record, queue and subscriptions.

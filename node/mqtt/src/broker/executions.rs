@@ -34,11 +34,11 @@ impl Connections {
             let request = topic.read(&message.payload);
             let cause = message.cause.clone();
             return Some(
-                self.forward(message, device, request, move |this, response| {
+                self.forward(message, device, request, move |connections, response| {
                     let response =
-                        topic.acknowledgement(response.as_ref().err(), this.common.now());
+                        topic.acknowledgement(response.as_ref().err(), connections.common.now());
                     let response = Message { cause, ..response };
-                    drop(this.routing.route(response, RetryPolicy::WhileBusy));
+                    drop(connections.routing.route(response, RetryPolicy::WhileBusy));
                 }),
             );
         }
@@ -51,11 +51,12 @@ impl Connections {
             message,
             device.clone().into(),
             request,
-            move |this, response| {
-                let now = this.common.now();
-                let fill = |document: &str| this.common.extensions.fill_urls(document, &device);
+            move |connections, response| {
+                let now = connections.common.now();
+                let fill_urls =
+                    |document: &str| connections.common.extensions.fill_urls(document, &device);
                 let response =
-                    response.and_then(|reply| request_context.fill_document(reply, fill));
+                    response.and_then(|reply| request_context.fill_document(reply, fill_urls));
                 let (suffix, payload) = match response {
                     Ok(reply) => (
                         "accepted",
@@ -71,7 +72,7 @@ impl Connections {
                     Qos::AtMostOnce,
                     now,
                 );
-                this.send_direct(&client, response);
+                connections.send_direct(&client, response);
             },
         ))
     }
@@ -92,9 +93,9 @@ impl Connections {
             },
         };
 
-        let this = Arc::clone(self);
+        let connections = Arc::clone(self);
         start_settled(Box::pin(async move {
-            let (result, outcome) = match this.send_to_owner(&device, request).await {
+            let (result, outcome) = match connections.send_to_owner(&device, request).await {
                 Ok(result) => (result, Outcome::Done),
                 Err(error @ Refused::Overloaded) => (
                     Err(Code::RequestThrottled.with_message(error.to_string())),
@@ -106,9 +107,10 @@ impl Connections {
                 ),
             };
 
-            respond(&this, result);
+            respond(&connections, result);
             Settled::or_retry(outcome, move |context| {
-                this.handle_execution_message(context.message)
+                connections
+                    .handle_execution_message(context.message)
                     .unwrap_or(Pending::Ready(outcome))
             })
         }))
@@ -147,15 +149,15 @@ impl Connections {
             .iter()
             .filter_map(|filter| commands::subscribed_device(filter.as_str()));
         if let Some(device) = devices.find(|device| device == client) {
-            let this = Arc::clone(self);
+            let connections = Arc::clone(self);
             tokio::spawn(async move {
-                if this
+                if connections
                     .send_to_owner(&device, Request::Listening)
                     .await
                     .is_err()
                     && let Some(device) = device.as_device()
                 {
-                    this.common.resends.add(device, Missed::Executions);
+                    connections.common.resends.add(device, Missed::Executions);
                 }
             });
         }

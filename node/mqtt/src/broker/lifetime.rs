@@ -26,7 +26,7 @@ pub(crate) struct FurthestClock {
 
 impl FurthestClock {
     /// Combines readings of both clocks.
-    pub(crate) fn moment(&self, wall: Timestamp, tick: Tick) -> Moment {
+    pub(crate) fn moment_at(&self, wall: Timestamp, tick: Tick) -> Moment {
         let offset = wall.millis().saturating_sub(tick.millis());
         // Read first: the offset rarely grows, and this avoids writes to shared memory.
         let max_offset = self.offset_millis.load(Ordering::Relaxed);
@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn a_message_expires_on_time_after_the_clock_is_set_back() {
         let clock = FurthestClock::default();
-        let at = |wall, tick| clock.moment(Timestamp::from_millis(wall), Tick::from_millis(tick));
+        let at =
+            |wall, tick| clock.moment_at(Timestamp::from_millis(wall), Tick::from_millis(tick));
         let earlier = message(10 * HOUR, 3_000);
         assert_eq!(left(at(10 * HOUR, 1_000), &earlier), 3_000);
         assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &earlier), 2_000);
@@ -111,7 +112,7 @@ mod tests {
     fn the_remaining_lifetime_never_exceeds_the_original() {
         // The clock's history is unknown after a restart, and always for other nodes.
         let clock = FurthestClock::default();
-        let moment = clock.moment(Timestamp::from_millis(9 * HOUR), Tick::from_millis(0));
+        let moment = clock.moment_at(Timestamp::from_millis(9 * HOUR), Tick::from_millis(0));
         assert_eq!(left(moment, &message(10 * HOUR, 3_000)), 3_000);
         assert!(moment.has_expired(&message(10 * HOUR, 0)));
         let lasting = Message::from_cluster(

@@ -32,7 +32,7 @@ impl Broker {
             return pending;
         };
         let common = Arc::clone(&self.common);
-        pending.then(move |outcome| {
+        pending.map_outcome(move |outcome| {
             if matches!(outcome, Outcome::Unavailable | Outcome::QuotaExceeded) {
                 common.resends.add(device, missed);
             }
@@ -144,8 +144,9 @@ impl Outbox for Broker {
 
     fn would_miss_topic(&self, client: &ClientId, topic: &str) -> bool {
         let subscriptions = self.subscriptions(client);
-        subscriptions.is_some_and(|all| {
-            !all.iter()
+        subscriptions.is_some_and(|client_subscriptions| {
+            !client_subscriptions
+                .iter()
                 .any(|subscription| umbel_core::topic::matches(&subscription.filter, topic))
         })
     }

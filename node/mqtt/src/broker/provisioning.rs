@@ -54,7 +54,7 @@ impl Connections {
         let Some(AwsTopic::Provisioning(topic)) = aws::parse(&message.topic) else {
             return None;
         };
-        let done = Pending::Ready(Outcome::Done);
+        let completed = Pending::Ready(Outcome::Done);
         // A request from the cluster itself or through an older node has no connection to respond
         // on.
         let source = message.publisher_epoch().zip(message.publisher.as_ref());
@@ -66,7 +66,7 @@ impl Connections {
         let (Some((mailbox, epoch, requester)), Some(provisioning)) =
             (source, self.common.provisioning())
         else {
-            return Some(done);
+            return Some(completed);
         };
 
         let response = provisioning.provision(requester, topic, message.payload.clone());

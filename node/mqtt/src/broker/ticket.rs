@@ -38,8 +38,8 @@ impl Outcome {
     pub(crate) const fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::NoMatch, other) => other,
-            (done, other) if done.is_done() && !other.is_done() => other,
-            (this, _) => this,
+            (success, other) if success.is_done() && !other.is_done() => other,
+            (outcome, _) => outcome,
         }
     }
 }
@@ -79,7 +79,7 @@ impl Pending {
     }
 
     /// The outcome, if it is known.
-    pub(crate) fn known(&self) -> Option<Outcome> {
+    pub(crate) fn outcome_if_ready(&self) -> Option<Outcome> {
         match self {
             Self::Ready(outcome) => Some(*outcome),
             Self::Waiting(Ticket::Completer(inner)) => inner.lock().outcome(),
@@ -131,38 +131,43 @@ impl Pending {
     /// Completes when both have completed.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Ready(this), Self::Ready(other)) => Self::Ready(this.and(other)),
+            (Self::Ready(left), Self::Ready(other)) => Self::Ready(left.and(other)),
             // A finished success does not affect the pending outcome.
-            (Self::Ready(done), waiting) | (waiting, Self::Ready(done)) if done.is_done() => {
+            (Self::Ready(success), waiting) | (waiting, Self::Ready(success))
+                if success.is_done() =>
+            {
                 waiting
             },
-            (this, other) => start_settled(Box::pin(async move {
-                let first = this.settled().await;
+            (left, other) => start_settled(Box::pin(async move {
+                let first = left.settled().await;
                 first.and(other.settled().await)
             })),
         }
     }
 
     /// Maps the outcome, immediately if it is known.
-    pub(crate) fn then(self, then: impl FnOnce(Outcome) -> Outcome + Send + 'static) -> Self {
+    pub(crate) fn map_outcome(
+        self,
+        transform: impl FnOnce(Outcome) -> Outcome + Send + 'static,
+    ) -> Self {
         self.map(|mut settled| {
-            settled.outcome = then(settled.outcome);
+            settled.outcome = transform(settled.outcome);
             settled
         })
     }
 
     /// Keeps the admission's permit, if it has one, until the work is done.
-    pub(crate) fn holding(self, admission: PublishAdmission) -> Self {
+    pub(crate) fn hold_admission(self, admission: PublishAdmission) -> Self {
         let Some(permit) = admission.permit else {
             return self;
         };
-        self.then(move |outcome| {
+        self.map_outcome(move |outcome| {
             drop(permit);
             outcome
         })
     }
 
-    /// Like [`Self::then`], for the outcome and its retry.
+    /// Like [`Self::map_outcome`], for the outcome and its retry.
     pub(crate) fn map(self, map: impl FnOnce(Settled) -> Settled + Send + 'static) -> Self {
         match self {
             Self::Ready(outcome) => map(Settled::new(outcome)).into(),

@@ -265,7 +265,7 @@ fn publish(first_byte: u8, body: &[u8], version: ProtocolVersion) -> Result<Publ
         retain: first_byte & 1 != 0,
         topic: topic.to_owned(),
         packet_id,
-        payload: Bytes::copy_from_slice(reader.rest()),
+        payload: Bytes::copy_from_slice(reader.into_remaining()),
         properties,
     })
 }
@@ -273,7 +273,7 @@ fn publish(first_byte: u8, body: &[u8], version: ProtocolVersion) -> Result<Publ
 fn publish_properties(
     reader: &mut Reader<'_>,
 ) -> Result<Option<Box<PublishProperties>>, Malformed> {
-    if reader.rest().first() == Some(&0) {
+    if reader.into_remaining().first() == Some(&0) {
         reader.u8()?;
         return Ok(None);
     }

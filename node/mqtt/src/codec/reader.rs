@@ -23,7 +23,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Everything that is left.
-    pub(super) const fn rest(self) -> &'a [u8] {
+    pub(super) const fn into_remaining(self) -> &'a [u8] {
         self.bytes
     }
 
@@ -37,21 +37,21 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn take(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self
+        let (head, rest) = self
             .bytes
             .split_at_checked(count)
             .ok_or(Malformed::new(MalformedCause::Truncated))?;
         self.bytes = rest;
-        Ok(taken)
+        Ok(head)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (taken, rest) = self
+        let (head, rest) = self
             .bytes
             .split_first_chunk()
             .ok_or(Malformed::new(MalformedCause::Truncated))?;
         self.bytes = rest;
-        Ok(*taken)
+        Ok(*head)
     }
 
     pub(super) fn u8(&mut self) -> Result<u8, Malformed> {

@@ -56,11 +56,11 @@ enum Phase<S, G: Admission> {
 impl<S: Stream, G: Admission> ConnectionTask<S, G> {
     /// A connection that begins with `opening`.
     pub(crate) const fn new(
-        opening: BoxFuture<'static, Option<Connection<S, G>>>,
+        handshake: BoxFuture<'static, Option<Connection<S, G>>>,
         permit: OwnedSemaphorePermit,
     ) -> Self {
         Self {
-            phase: Phase::Opening(opening),
+            phase: Phase::Opening(handshake),
             _permit: permit,
         }
     }
@@ -73,7 +73,7 @@ impl<S: Stream, G: Admission> Future for ConnectionTask<S, G> {
         let phase = &mut self.get_mut().phase;
         loop {
             match phase {
-                Phase::Opening(opening) => match ready!(opening.as_mut().poll(cx)) {
+                Phase::Opening(handshake) => match ready!(handshake.as_mut().poll(cx)) {
                     Some(connection) => *phase = Phase::Open(connection.register(cx)),
                     None => *phase = Phase::Done,
                 },
@@ -83,8 +83,8 @@ impl<S: Stream, G: Admission> Future for ConnectionTask<S, G> {
                         *phase = Phase::Closing(Box::pin(connection.close(close)));
                     }
                 },
-                Phase::Closing(closing) => {
-                    ready!(closing.as_mut().poll(cx));
+                Phase::Closing(shutdown) => {
+                    ready!(shutdown.as_mut().poll(cx));
                     *phase = Phase::Done;
                 },
                 Phase::Done => return Poll::Ready(()),

@@ -130,16 +130,16 @@ async fn admit<S: Stream, G: Admission>(
     }
 
     let departure = CancellationToken::new();
-    let opening = Arc::clone(&context.admission).open(connect, peer);
-    let mut opening = pin!(caller::with_departure(departure.clone(), opening));
+    let pending_session = Arc::clone(&context.admission).open(connect, peer);
+    let mut pending_session = pin!(caller::with_departure(departure.clone(), pending_session));
     tokio::select! {
         biased;
         true = has_left(stream, received, context) => departure.cancel(),
-        answer = &mut opening => return Some(answer),
+        answer = &mut pending_session => return Some(answer),
     }
 
     // A connect that has left its queue runs to its end.
-    if let Ok((session, _)) = opening.await {
+    if let Ok((session, _)) = pending_session.await {
         session.close(Close::silent(CloseCause::Abandoned)).await;
     }
     None
@@ -225,10 +225,12 @@ async fn receive_connect<S: Stream, G: Admission>(
     let limit = context.limits.connect_bytes_max;
     let decoder = Decoder::new(limit);
 
-    let reading = async {
+    let read_connect = async {
         loop {
-            let room = (limit as usize).saturating_sub(received.len());
-            let count = read_some(stream, received, room).await.unwrap_or_default();
+            let max_bytes = (limit as usize).saturating_sub(received.len());
+            let count = read_some(stream, received, max_bytes)
+                .await
+                .unwrap_or_default();
             if count == 0 {
                 return Err(ReadConnectError::Abandoned);
             }
@@ -248,7 +250,7 @@ async fn receive_connect<S: Stream, G: Admission>(
     let deadline = Instant::now() + context.limits.connect_timeout;
     tokio::select! {
         biased;
-        result = timeout_at(deadline, reading) => result.unwrap_or(Err(ReadConnectError::TimedOut)),
+        result = timeout_at(deadline, read_connect) => result.unwrap_or(Err(ReadConnectError::TimedOut)),
         _ = &mut half_open.evicted => Err(ReadConnectError::Evicted),
     }
 }
@@ -256,13 +258,13 @@ async fn receive_connect<S: Stream, G: Admission>(
 async fn read_some<S: Stream>(
     stream: &mut S,
     received: &mut Vec<u8>,
-    room: usize,
+    max_bytes: usize,
 ) -> std::io::Result<usize> {
     poll_fn(|cx| {
         with_read(|bytes| {
             // An empty buffer would look like the end of the stream.
-            let room = room.min(bytes.len());
-            let mut buffer = ReadBuf::new(bytes.get_mut(..room).unwrap_or_default());
+            let max_bytes = max_bytes.min(bytes.len());
+            let mut buffer = ReadBuf::new(bytes.get_mut(..max_bytes).unwrap_or_default());
             Pin::new(&mut *stream)
                 .poll_read(cx, &mut buffer)
                 .map_ok(|()| {
@@ -281,8 +283,8 @@ async fn has_left<S: Stream, G: Admission>(
     received: &mut Vec<u8>,
     context: &ServerContext<G>,
 ) -> bool {
-    let room = context.limits.connect_bytes_max as usize;
-    received.is_empty() && matches!(read_some(stream, received, room).await, Ok(0) | Err(_))
+    let max_bytes = context.limits.connect_bytes_max as usize;
+    received.is_empty() && matches!(read_some(stream, received, max_bytes).await, Ok(0) | Err(_))
 }
 
 /// Refuses a stream that sent no acceptable CONNECT, with a CONNACK if the client is known to understand one.
@@ -306,11 +308,11 @@ async fn reject_without_connect<S: Stream, G: Admission>(
         ReadConnectError::Malformed(malformed) => {
             context.record_malformed(malformed, address, "");
             let reason = malformed.reason();
-            let mapped = Refusal::from_reason(reason);
-            let refusal = if mapped == Refusal::Other {
+            let mapped_cause = Refusal::from_reason(reason);
+            let cause = if mapped_cause == Refusal::Other {
                 Refusal::Malformed
             } else {
-                mapped
+                mapped_cause
             };
 
             let listener = &peer.listener;
@@ -321,11 +323,11 @@ async fn reject_without_connect<S: Stream, G: Admission>(
                 malformed.to_string()
             };
             let log_detail = format_args!("{detail}, at listener {listener}").to_string();
-            context.record_refusal(refusal, address, &log_detail);
+            context.record_refusal(cause, address, &log_detail);
 
             if let Some(version) = malformed
                 .version
-                .filter(|version| may_answer(*version, reason))
+                .filter(|version| may_send_connack(*version, reason))
             {
                 let ack = ConnAck {
                     reason_string: Some(detail),
@@ -338,7 +340,7 @@ async fn reject_without_connect<S: Stream, G: Admission>(
 }
 
 /// Before MQTT 5 a malformed CONNECT is answered by closing only (3.1.1, 4.8).
-const fn may_answer(version: ProtocolVersion, reason: ReasonCode) -> bool {
+const fn may_send_connack(version: ProtocolVersion, reason: ReasonCode) -> bool {
     version.is_v5()
         || matches!(
             reason,

@@ -39,7 +39,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         if self.read_ahead(cx, scratch, is_open) {
             self.session.postpone_pings(cx);
         }
-        self.answer_pings(now).map(drop)
+        self.handle_buffered_pings(now).map(drop)
     }
 
     /// Handles the packets that arrived during a long wait. If the client is still sending, its newest
@@ -54,7 +54,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         // A session that holds no packet reads again, which unmutes the socket.
         let is_sending = self.read_ahead(cx, scratch, true);
         let is_drained = self.partial.len() < READ_AHEAD_BYTES;
-        let last_publish = self.answer_pings(now)?;
+        let last_publish = self.handle_buffered_pings(now)?;
         if !is_sending || !is_drained {
             return Ok(());
         }
@@ -93,13 +93,13 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         let mut is_muted = false;
         while self.partial.len() < READ_AHEAD_BYTES {
             let waker = if is_muted { Waker::noop() } else { cx.waker() };
-            let room = scratch.len().min(READ_AHEAD_BYTES - self.partial.len());
-            let mut buffer = ReadBuf::new(scratch.get_mut(..room).unwrap_or_default());
-            let read =
+            let max_bytes = scratch.len().min(READ_AHEAD_BYTES - self.partial.len());
+            let mut buffer = ReadBuf::new(scratch.get_mut(..max_bytes).unwrap_or_default());
+            let read_result =
                 Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(waker), &mut buffer);
             let bytes = buffer.filled();
 
-            if read.is_pending() {
+            if read_result.is_pending() {
                 break;
             }
             if bytes.is_empty() {
@@ -120,8 +120,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     /// Handles only PINGREQ. The other packets keep their order. Returns the offset of the last
     /// PUBLISH, or 0.
-    pub(super) fn answer_pings(&mut self, now: Tick) -> Result<usize, Close> {
-        let mut last_publish = 0;
+    pub(super) fn handle_buffered_pings(&mut self, now: Tick) -> Result<usize, Close> {
+        let mut last_publish_offset = 0;
         let mut offset = 0;
         while let Some(rest) = self.partial.get(offset..) {
             if rest.starts_with(&PINGREQ) {
@@ -132,14 +132,14 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                     .first()
                     .is_some_and(|header| header >> 4 == PUBLISH_TYPE)
                 {
-                    last_publish = offset;
+                    last_publish_offset = offset;
                 }
                 offset += length;
             } else {
                 break;
             }
         }
-        Ok(last_publish)
+        Ok(last_publish_offset)
     }
 }
 

@@ -28,9 +28,9 @@ pub(super) fn with_read<R>(run: impl FnOnce(&mut [u8]) -> R) -> R {
 /// Gives `buffer` the thread's memory if it has none of its own.
 pub(super) fn lend_write(buffer: &mut BytesMut) {
     if buffer.capacity() == 0
-        && let Some(lent) = WRITE.take()
+        && let Some(spare_buffer) = WRITE.take()
     {
-        *buffer = lent;
+        *buffer = spare_buffer;
     }
 }
 

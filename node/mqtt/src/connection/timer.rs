@@ -95,9 +95,9 @@ impl Timer {
                     }
                     sleep
                 },
-                none => {
+                empty_slot => {
                     *armed_for = deadline;
-                    none.insert(Box::pin(sleep(deadline - now)))
+                    empty_slot.insert(Box::pin(sleep(deadline - now)))
                 },
             };
 

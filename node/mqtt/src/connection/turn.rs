@@ -178,7 +178,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 self.poll_waiting_client(cx, now, scratch)?;
             } else if self.session.awaits_replies() {
                 self.read_ahead(cx, scratch, false);
-                self.answer_pings(now)?;
+                self.handle_buffered_pings(now)?;
             }
             has_resumed = !wants_input && self.session.wants_input();
             if has_resumed && self.session.is_input_late() {
@@ -346,7 +346,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                     self.handle(packet, now)?;
                 },
                 Ok(Decoded::Incomplete { .. }) => return Ok(used),
-                Err(malformed) => return Err(self.refuse(malformed)),
+                Err(malformed) => return Err(self.reject_malformed(malformed)),
             }
         }
 
@@ -378,7 +378,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         }
     }
 
-    fn refuse(&self, malformed: Malformed) -> Close {
+    fn reject_malformed(&self, malformed: Malformed) -> Close {
         let address = self.peer.address.ip();
         self.context
             .record_malformed(malformed, address, self.session.client());

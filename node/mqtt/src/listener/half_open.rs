@@ -31,7 +31,7 @@ struct Table {
     idle_timeout: Duration,
     next_id: u64,
     entries: HashMap<u64, Entry>,
-    all: Group,
+    all_connections: Group,
     by_address: HashMap<IpAddr, Group>,
 }
 
@@ -85,7 +85,7 @@ impl HalfOpen {
             idle_timeout: limits.half_open_idle_timeout,
             next_id: 0,
             entries: HashMap::new(),
-            all: Group::default(),
+            all_connections: Group::default(),
             by_address: HashMap::new(),
         })))
     }
@@ -121,7 +121,7 @@ impl HalfOpen {
     pub(super) fn evict_idle(&self) -> bool {
         let mut table = self.0.lock();
         table
-            .all
+            .all_connections
             .evictable()
             .and_then(|id| table.remove(id))
             .is_some()
@@ -132,12 +132,12 @@ impl HalfOpen {
         let mut table = self.0.lock();
         table.entries.clear();
         table.by_address.clear();
-        table.all = Group::default();
+        table.all_connections = Group::default();
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.0.lock().all.len
+        self.0.lock().all_connections.len
     }
 }
 
@@ -173,7 +173,7 @@ impl IdleTimer {
             let address_group = entry
                 .address
                 .and_then(|address| table.by_address.get(&address));
-            entry.is_protected = table.all.protected < table.max / 2
+            entry.is_protected = table.all_connections.protected < table.max / 2
                 && address_group.map_or(0, |group| group.protected) < table.per_address_max / 2;
             entry.idle_timeout = if entry.is_protected {
                 PROTECTED_IDLE_TIMEOUT
@@ -216,7 +216,7 @@ impl Table {
     fn ensure_capacity(&mut self, address: Option<IpAddr>) -> Option<()> {
         let full_group = match address.and_then(|address| self.by_address.get(&address)) {
             Some(group) if group.len >= self.per_address_max => group,
-            _ if self.all.len >= self.max => &self.all,
+            _ if self.all_connections.len >= self.max => &self.all_connections,
             _ => return Some(()),
         };
         let id = full_group.evictable()?;
@@ -224,7 +224,7 @@ impl Table {
     }
 
     fn insert(&mut self, id: u64, entry: Entry) {
-        self.all.insert(id, &entry);
+        self.all_connections.insert(id, &entry);
         if let Some(address) = entry.address {
             self.by_address
                 .entry(address)
@@ -236,7 +236,7 @@ impl Table {
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
-        self.all.remove(id, &entry);
+        self.all_connections.remove(id, &entry);
         if let Some(address) = entry.address
             && let Some(group) = self.by_address.get_mut(&address)
         {

@@ -37,7 +37,7 @@ struct PendingConnection<G> {
     target: Option<SocketAddr>,
     context: Arc<ServerContext<G>>,
     half_open: HalfOpenSlot,
-    opening: Opening<G>,
+    handshake_guard: Opening<G>,
     upgrade: Option<Arc<UpgradeRequest>>,
 }
 
@@ -102,7 +102,7 @@ impl<G: Admission> AcceptLoop<G> {
             target: None,
             context: Arc::clone(context),
             half_open,
-            opening: Opening::new(Arc::clone(context), transport),
+            handshake_guard: Opening::new(Arc::clone(context), transport),
             upgrade: None,
         })
     }
@@ -172,10 +172,10 @@ impl<G: Admission> AcceptLoop<G> {
     fn spawn<S: Stream>(
         &self,
         permit: OwnedSemaphorePermit,
-        opening: impl Future<Output = Option<Connection<S, G>>> + Send + 'static,
+        handshake: impl Future<Output = Option<Connection<S, G>>> + Send + 'static,
     ) {
         self.tasks
-            .spawn(ConnectionTask::new(Box::pin(opening), permit));
+            .spawn(ConnectionTask::new(Box::pin(handshake), permit));
     }
 }
 
@@ -284,7 +284,7 @@ impl<G: Admission> PendingConnection<G> {
             target,
             context,
             half_open,
-            opening,
+            handshake_guard,
             upgrade,
         } = self;
 
@@ -298,7 +298,7 @@ impl<G: Admission> PendingConnection<G> {
         };
 
         let connection = open(stream, peer, context, half_open).await;
-        drop(opening);
+        drop(handshake_guard);
         connection
     }
 
@@ -312,9 +312,9 @@ impl<G: Admission> PendingConnection<G> {
         self.refused(Refusal::HalfOpenEvicted, &"within a handshake")
     }
 
-    fn refused<T>(&self, refusal: Refusal, detail: &dyn fmt::Display) -> Option<T> {
+    fn refused<T>(&self, reason: Refusal, detail: &dyn fmt::Display) -> Option<T> {
         self.context
-            .record_refusal(refusal, self.address.ip(), detail);
+            .record_refusal(reason, self.address.ip(), detail);
         None
     }
 }

@@ -65,7 +65,7 @@ impl<G: Admission> Listeners<G> {
         configs: Vec<ListenerConfig>,
         context: &Arc<ServerContext<G>>,
     ) -> Result<Self, ListenError> {
-        let mut bound = Vec::with_capacity(configs.len());
+        let mut bound_sockets = Vec::with_capacity(configs.len());
         for config in configs {
             let to_error = |source| ListenError {
                 listener: config.id.clone(),
@@ -74,10 +74,10 @@ impl<G: Admission> Listeners<G> {
             };
             let listener = listen(config.bind).map_err(to_error)?;
             let address = listener.local_addr().map_err(to_error)?;
-            bound.push((config, listener, address));
+            bound_sockets.push((config, listener, address));
         }
 
-        let mut this = Self {
+        let mut listeners = Self {
             context: Arc::clone(context),
             addresses: Vec::new(),
             configs: Vec::new(),
@@ -85,24 +85,25 @@ impl<G: Admission> Listeners<G> {
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
         };
-        for (config, listener, address) in bound {
+        for (config, listener, address) in bound_sockets {
             let transport = config.transport.transport().label();
             tracing::info!(listener = %config.id, transport, %address, "listening");
-            this.addresses.push((config.id.clone(), address));
-            this.configs.push(config.clone());
-            this.start_loop(config, listener, AcceptLoop::admit_socket);
+            listeners.addresses.push((config.id.clone(), address));
+            listeners.configs.push(config.clone());
+            listeners.start_loop(config, listener, AcceptLoop::admit_socket);
         }
 
         let task_context = Arc::clone(context);
-        let cancellation = this.stop.clone();
-        this.loops
+        let cancellation = listeners.stop.clone();
+        listeners
+            .loops
             .push(tokio::spawn(critical("mqtt_hangups", async move {
                 let registry = &task_context.registry;
                 cancellation
                     .run_until_cancelled(join(registry.watch_hangups(), registry.pace_closes()))
                     .await;
             })));
-        Ok(this)
+        Ok(listeners)
     }
 
     fn start_loop<A: Acceptor>(
@@ -170,8 +171,12 @@ impl<G: Admission> Listeners<G> {
         }
         self.context.half_open.clear();
 
-        let open = self.context.open_connections();
-        tracing::info!(open, window_secs = window.as_secs(), "draining connections");
+        let open_connections = self.context.open_connections();
+        tracing::info!(
+            open = open_connections,
+            window_secs = window.as_secs(),
+            "draining connections"
+        );
         self.context.registry.drain(window).await;
 
         self.tasks.close();

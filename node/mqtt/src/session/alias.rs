@@ -23,7 +23,7 @@ pub(super) enum Naming {
 
 impl Aliases {
     /// Stores an alias that the client defined.
-    pub(super) fn learn(&mut self, alias: NonZeroU16, topic: &str) {
+    pub(super) fn insert_inbound(&mut self, alias: NonZeroU16, topic: &str) {
         self.inbound.insert(alias, Box::from(topic));
     }
 

@@ -71,13 +71,15 @@ impl Session {
     pub(super) fn is_holding(&self) -> bool {
         self.held_publish
             .as_ref()
-            .is_some_and(|held| held.publish.is_some())
+            .is_some_and(|held_publish| held_publish.publish.is_some())
     }
 
     /// Ends the confirmation of earlier packets, because new bytes have arrived.
     pub(crate) fn forget_confirmation(&mut self) {
         match &mut self.held_publish {
-            Some(held) if held.publish.is_some() => held.has_read_ahead = true,
+            Some(held_publish) if held_publish.publish.is_some() => {
+                held_publish.has_read_ahead = true;
+            },
             Some(_) | None => self.held_publish = None,
         }
     }
@@ -87,7 +89,7 @@ impl Session {
             && self
                 .held_publish
                 .as_ref()
-                .is_some_and(|held| held.ping_timer.is_some())
+                .is_some_and(|held_publish| held_publish.ping_timer.is_some())
     }
 
     pub(crate) fn awaits_replies(&self) -> bool {
@@ -102,7 +104,7 @@ impl Session {
         let timer = self
             .held_publish
             .as_ref()
-            .and_then(|held| held.ping_timer.as_ref());
+            .and_then(|held_publish| held_publish.ping_timer.as_ref());
         timer.is_some_and(|timer| Instant::now() >= timer.deadline())
     }
 
@@ -110,7 +112,7 @@ impl Session {
         if let Some(timer) = self
             .held_publish
             .as_mut()
-            .and_then(|held| held.ping_timer.as_mut())
+            .and_then(|held_publish| held_publish.ping_timer.as_mut())
         {
             timer.as_mut().reset(Instant::now() + PING_DELAY_MAX);
             let _pending = timer.poll_unpin(cx);
@@ -221,32 +223,38 @@ impl Session {
     ) -> Result<(), Close> {
         if self.is_finishing
             && self.awaits_admission()
-            && let Some(publish) = self.held_publish.take().and_then(|held| held.publish)
+            && let Some(publish) = self
+                .held_publish
+                .take()
+                .and_then(|held_publish| held_publish.publish)
         {
             cx.waker().wake_by_ref();
             return self.publish_or_hold(publish, None, out);
         }
 
         // Poll even while the socket is blocked, or a client that does not read would keep a permit.
-        let Some(held) = self
+        let Some(held_publish) = self
             .held_publish
             .as_mut()
-            .filter(|held| held.publish.is_some())
+            .filter(|held_publish| held_publish.publish.is_some())
         else {
             return Ok(());
         };
-        let Poll::Ready(outcome) = held.wait.get_mut().poll_unpin(cx) else {
+        let Poll::Ready(outcome) = held_publish.wait.get_mut().poll_unpin(cx) else {
             // The timer only wakes the connection.
-            let timer = held.ping_timer.as_mut().filter(|timer| !timer.is_elapsed());
+            let timer = held_publish
+                .ping_timer
+                .as_mut()
+                .filter(|timer| !timer.is_elapsed());
             let _pending = timer.map(|timer| timer.poll_unpin(cx));
             return Ok(());
         };
 
-        let Some(publish) = held.publish.take() else {
+        let Some(publish) = held_publish.publish.take() else {
             return Ok(());
         };
-        held.ping_timer = None;
-        let has_read_ahead = held.has_read_ahead;
+        held_publish.ping_timer = None;
+        let has_read_ahead = held_publish.has_read_ahead;
 
         // The connection has to read again, also if there is nothing to answer.
         cx.waker().wake_by_ref();
@@ -286,7 +294,7 @@ impl Session {
             return self.acknowledge_duplicate(&publish, out);
         }
         if self.speaks_v5() {
-            return self.refuse(&publish, (reason, detail), out);
+            return self.reject_publish(&publish, (reason, detail), out);
         }
 
         self.rejected("publish", reason, &publish.topic, detail);

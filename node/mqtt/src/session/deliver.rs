@@ -104,9 +104,9 @@ impl Session {
 
     fn send(&mut self, queued: &Queued, dup: bool, out: &mut Outgoing) -> Result<(), Close> {
         let message = queued.message.as_ref();
-        let moment = self.broker.common.moment();
+        let now = self.broker.common.current_moment();
         // A message whose delivery has started is resent even after its expiry (MQTT-3.3.2-5).
-        let is_expired = !dup && moment.has_expired(message);
+        let is_expired = !dup && now.has_expired(message);
         if is_expired {
             return self.skip(queued, metrics::DropReason::Expired);
         }
@@ -116,8 +116,8 @@ impl Session {
         }
 
         let delta = Delta::parse(self.client(), message).filter(|_| queued.share.is_none());
-        if let (Some(delta), Some(sent)) = (&delta, &self.deltas)
-            && sent.covers(delta)
+        if let (Some(delta), Some(sent_deltas)) = (&delta, &self.deltas)
+            && sent_deltas.covers(delta)
         {
             return self.finish_unsent(queued);
         }
@@ -125,8 +125,8 @@ impl Session {
             return self.skip(queued, metrics::DropReason::Withdrawn);
         };
 
-        let naming = self.naming(&message.topic);
-        let (topic_alias, alias_is_known) = match naming {
+        let alias_usage = self.alias_usage(&message.topic);
+        let (topic_alias, alias_is_known) = match alias_usage {
             Naming::Full => (None, false),
             Naming::Introduce(alias) => (Some(alias), false),
             Naming::Known(alias) => (Some(alias), true),
@@ -136,7 +136,7 @@ impl Session {
             qos: queued.qos,
             dup,
             retain: queued.retain,
-            message_expiry: moment.remaining_lifetime(&message).map(seconds),
+            message_expiry: now.remaining_lifetime(&message).map(seconds),
             topic_alias,
             alias_is_known,
             subscription_ids: &queued.subscription_ids,
@@ -148,7 +148,7 @@ impl Session {
         if let Some(delta) = delta {
             self.deltas.get_or_insert_default().insert(delta);
         }
-        if let Naming::Introduce(alias) = naming {
+        if let Naming::Introduce(alias) = alias_usage {
             self.aliases
                 .get_or_insert_default()
                 .introduced(&message.topic, alias);
@@ -169,13 +169,17 @@ impl Session {
 
     /// Passes a shared message on to another member. For a durable session, its owner does that.
     fn skip_denied(&self, queued: &Queued) -> Result<(), Close> {
-        let mut copy = queued.clone();
-        let Some(share) = copy.share.as_mut().filter(|_| !self.mailbox.is_proxy()) else {
+        let mut redelivery = queued.clone();
+        let Some(share) = redelivery
+            .share
+            .as_mut()
+            .filter(|_| !self.mailbox.is_proxy())
+        else {
             return self.skip(queued, metrics::DropReason::NotAuthorized);
         };
         share.backup = None;
         self.finish_unsent(queued)?;
-        self.broker.sessions.redistribute(vec![copy]);
+        self.broker.sessions.redistribute(vec![redelivery]);
         Ok(())
     }
 
@@ -218,7 +222,7 @@ impl Session {
         Ok(())
     }
 
-    fn naming(&self, topic: &str) -> Naming {
+    fn alias_usage(&self, topic: &str) -> Naming {
         if self.alias_max == 0 || topic.len() < ALIAS_TOPIC_BYTES_MIN {
             return Naming::Full;
         }

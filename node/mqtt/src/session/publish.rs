@@ -39,7 +39,7 @@ impl Session {
             return self.acknowledge_duplicate(&publish, out);
         }
         if let Some(error) = self.check_publish(&publish) {
-            return self.refuse(&publish, error, out);
+            return self.reject_publish(&publish, error, out);
         }
 
         self.is_corked |= admission.is_rejected;
@@ -91,7 +91,7 @@ impl Session {
             // identifier would count as a duplicate.
             let mailbox = std::sync::Arc::clone(&self.mailbox);
             let release = self.broker.release_inbound_id(&mailbox, self.epoch, id);
-            release.then(move |outcome| {
+            release.map_outcome(move |outcome| {
                 if outcome.is_done() {
                     mailbox.lock().inbound.remove(&id);
                 }
@@ -132,7 +132,7 @@ impl Session {
         } else {
             self.aliases
                 .get_or_insert_default()
-                .learn(alias, &publish.topic);
+                .insert_inbound(alias, &publish.topic);
         }
         Ok(publish)
     }
@@ -200,7 +200,7 @@ impl Session {
 
     /// Rejects a message: with a reason code in MQTT 5, otherwise by closing the connection (MQTT
     /// 3.1.1, 3.3.5).
-    pub(super) fn refuse(
+    pub(super) fn reject_publish(
         &mut self,
         publish: &Publish,
         (reason, detail): RequestError,

@@ -163,7 +163,7 @@ impl Session {
             backoff.await;
             match backpressure.admit() {
                 PublishTurn::Now(admission) => admission,
-                PublishTurn::Later(turn) => turn.await,
+                PublishTurn::Later(pending_admission) => pending_admission.await,
             }
         })));
         retry_state.retries += 1;
@@ -213,7 +213,7 @@ impl Session {
                 *attempted_at = Instant::now();
                 // The first message holds the permit of the whole round.
                 let admission = std::mem::take(&mut admission);
-                let retry = || failed.retry(context).holding(admission);
+                let retry = || failed.retry(context).hold_admission(admission);
                 reply.effect = if let AckKind::PubRec(id) = reply.kind {
                     self.begin_exactly_once(id, retry)?
                 } else {

@@ -105,7 +105,7 @@ impl Session {
         let replies = self
             .replies
             .iter()
-            .filter(|reply| is_kind(&reply.kind) && reply.effect.known().is_none());
+            .filter(|reply| is_kind(&reply.kind) && reply.effect.outcome_if_ready().is_none());
         replies.map(|reply| reply.effect.clone()).collect()
     }
 

@@ -177,8 +177,8 @@ fn parse_address(family: u8, bytes: &[u8]) -> Result<Header, ProxyError> {
 }
 
 fn take<const N: usize>(bytes: &[u8]) -> Result<([u8; N], &[u8]), ProxyError> {
-    let (taken, rest) = bytes.split_first_chunk::<N>().ok_or(ProxyError::TooShort)?;
-    Ok((*taken, rest))
+    let (head, rest) = bytes.split_first_chunk::<N>().ok_or(ProxyError::TooShort)?;
+    Ok((*head, rest))
 }
 
 #[cfg(test)]

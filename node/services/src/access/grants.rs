@@ -50,8 +50,8 @@ impl<'a> Grantor<'a> {
         next: &Attributes,
     ) -> Result<(), ServiceError> {
         let record = with_attributes(current, next);
-        let after = known(id, &record, current);
-        let before = current.map(|device| known(id, &device.record, current));
+        let after = queryable_device(id, &record, current);
+        let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
         if current.is_some() || !self.permissions.is_scoped() {
             return Ok(());
@@ -63,7 +63,9 @@ impl<'a> Grantor<'a> {
             let previous = self.services.devices.deleted(id).await?;
             let previous = previous.map(|attributes| with_attributes(None, &attributes));
             self.check(Grant::ReusedName {
-                previous: previous.as_ref().map(|record| known(id, record, None)),
+                previous: previous
+                    .as_ref()
+                    .map(|record| queryable_device(id, record, None)),
                 device: after,
             })?;
         }
@@ -79,7 +81,7 @@ impl<'a> Grantor<'a> {
     ) -> Result<(), EscalationError> {
         self.check_common_name(id.as_str())?;
         let record = with_attributes(current, next);
-        let device = known(id, &record, current);
+        let device = queryable_device(id, &record, current);
         self.check(Grant::Certificate { device, policies })
     }
 
@@ -228,7 +230,7 @@ fn with_attributes(current: Option<&DeviceView>, next: &Attributes) -> DeviceRec
     record
 }
 
-fn known<'a>(
+fn queryable_device<'a>(
     id: &'a DeviceId,
     record: &'a DeviceRecord,
     view: Option<&DeviceView>,

@@ -115,7 +115,7 @@ impl Shares {
 
     /// Raises the limit for administrators and the named callers.
     #[must_use]
-    pub fn trusting(self, names: &TrustedNames, limit: usize) -> Self {
+    pub fn with_trusted(self, names: &TrustedNames, limit: usize) -> Self {
         Self {
             trusted: names.clone(),
             trusted_limit: limit.min(Semaphore::MAX_PERMITS),
@@ -251,7 +251,7 @@ pub struct ByteRate {
 
 impl ByteRate {
     pub fn new(quota: Quota, limit: u32, period: Duration) -> Self {
-        let limiter = RateLimiter::per(period, limit);
+        let limiter = RateLimiter::with_window(period, limit);
         Self {
             quota,
             limit,

@@ -37,11 +37,11 @@ pub struct RemainingQuota {
 
 impl RateLimiter {
     pub fn new(quota: u32) -> Self {
-        Self::per(WINDOW, quota)
+        Self::with_window(WINDOW, quota)
     }
 
     /// A quota for another period than a minute.
-    pub(crate) fn per(window: Duration, quota: u32) -> Self {
+    pub(crate) fn with_window(window: Duration, quota: u32) -> Self {
         Self {
             window,
             quota: quota.max(1),

@@ -45,7 +45,7 @@ impl Scope {
 
     /// Returns `true` if a resource is visible. A site is visible only if the scope's devices can
     /// be there.
-    pub(crate) fn shows(&self, kind: Resource, name: &Name) -> bool {
+    pub(crate) fn is_resource_visible(&self, kind: Resource, name: &Name) -> bool {
         kind != Resource::Site || self.0.covers_site(Verb::Read, name.as_str())
     }
 
@@ -112,20 +112,22 @@ impl Scope {
     pub(crate) async fn filter_by_device<T>(
         &self,
         router: &FleetRouter,
-        all: Vec<T>,
-        name: impl Fn(&T) -> &str,
+        items: Vec<T>,
+        device_name: impl Fn(&T) -> &str,
     ) -> Vec<T> {
         match &self.0 {
             AccessScope::Nothing => Vec::new(),
-            AccessScope::Everything => all,
+            AccessScope::Everything => items,
             AccessScope::Devices(_) => {
-                let lookups = all.iter().map(|item| self.includes(router, name(item)));
+                let lookups = items
+                    .iter()
+                    .map(|item| self.includes(router, device_name(item)));
                 let lookups: Vec<_> = lookups.collect();
                 let included: Vec<_> = stream::iter(lookups)
                     .buffered(LOOKUP_CONCURRENCY)
                     .collect()
                     .await;
-                let pairs = all.into_iter().zip(included);
+                let pairs = items.into_iter().zip(included);
                 let in_scope = pairs.filter_map(|(item, included)| included.then_some(item));
                 in_scope.collect()
             },

@@ -181,7 +181,7 @@ impl Evaluator {
         self.attempt_outcomes.clear();
         step.log();
 
-        for notification in step.due {
+        for notification in step.due_notifications {
             let sender = Arc::clone(&self.sender);
             let id = notification.delivery.id;
             let task = self
@@ -189,7 +189,7 @@ impl Evaluator {
                 .spawn(async move { sender.send(&notification).await });
             self.delivery_by_task.insert(task.id(), id);
         }
-        self.evaluate(&store, step.open);
+        self.evaluate(&store, step.open_alerts);
         self.sweep(now);
 
         let pause = if step.has_work {
@@ -315,7 +315,7 @@ impl Evaluator {
         let mut step = Step::default();
 
         for (id, outcome) in &self.attempt_outcomes {
-            step.attempted
+            step.attempted_deliveries
                 .extend(alerts.record_attempt(*id, outcome.clone(), now).cloned());
         }
         for (rule, evaluation) in self.evaluation_results.drain(..) {
@@ -330,20 +330,21 @@ impl Evaluator {
                 .values()
                 .any(|delivery| *delivery == id)
         };
-        step.due = alerts.dispatch(rules, channels, is_busy, now);
+        step.due_notifications = alerts.dispatch(rules, channels, is_busy, now);
         step.has_work = alerts.has_work();
         step.log_events = alerts.take_log_events();
 
         for alert in alerts.open() {
-            let open = step.open.entry(alert.rule.clone()).or_default();
-            open.groups.insert(alert.group.clone());
-            let hold = rules.get(&alert.rule).map(|rule| rule.hold);
-            let remaining = hold.filter(|_| alert.fired_at.is_none());
-            let remaining = remaining.and_then(|hold| hold.checked_sub(now.since(alert.since)));
-            open.fires_in = open.fires_in.into_iter().chain(remaining).min();
+            let open_alerts = step.open_alerts.entry(alert.rule.clone()).or_default();
+            open_alerts.groups.insert(alert.group.clone());
+            let hold_period = rules.get(&alert.rule).map(|rule| rule.pending_period);
+            let remaining = hold_period.filter(|_| alert.fired_at.is_none());
+            let remaining =
+                remaining.and_then(|hold_period| hold_period.checked_sub(now.since(alert.since)));
+            open_alerts.fires_in = open_alerts.fires_in.into_iter().chain(remaining).min();
         }
-        for (rule, open) in &mut step.open {
-            open.tracked = alerts.tracked(rule);
+        for (rule, open_alerts) in &mut step.open_alerts {
+            open_alerts.tracked = alerts.tracked(rule);
         }
 
         metrics::update_gauges((!self.is_stalled()).then_some(alerts));
@@ -351,9 +352,9 @@ impl Evaluator {
     }
 
     /// Begins the evaluations that are due.
-    fn evaluate(&mut self, store: &AlertStore, mut open: BTreeMap<Name, OpenAlerts>) {
+    fn evaluate(&mut self, store: &AlertStore, mut open_alerts: BTreeMap<Name, OpenAlerts>) {
         let started_at = Instant::now();
-        let busy: BTreeSet<_> = self
+        let busy_rules: BTreeSet<_> = self
             .rule_by_task
             .values()
             .map(|rule| rule.name.clone())
@@ -363,12 +364,12 @@ impl Evaluator {
             .definitions
             .rules
             .values()
-            .filter(|rule| !busy.contains(&rule.name))
+            .filter(|rule| !busy_rules.contains(&rule.name))
         {
-            let open = open.remove(&rule.name).unwrap_or_default();
+            let open_alerts = open_alerts.remove(&rule.name).unwrap_or_default();
             if let Some(scheduled) = self.scheduled.get_mut(&rule.name) {
                 // Fire the alert as soon as its hold period ends, not up to a whole interval later.
-                scheduled.due = open.fires_in.map_or(scheduled.due, |remaining| {
+                scheduled.due = open_alerts.fires_in.map_or(scheduled.due, |remaining| {
                     scheduled.due.min(started_at + remaining)
                 });
                 if scheduled.due > started_at {
@@ -386,8 +387,8 @@ impl Evaluator {
                 store: store.clone(),
                 rule: rule.clone(),
                 silences: Arc::clone(&self.definitions.silences),
-                open: open.groups,
-                tracked: open.tracked,
+                open_groups: open_alerts.groups,
+                tracked_devices: open_alerts.tracked,
                 series: Arc::clone(&self.series),
             };
 
@@ -395,14 +396,14 @@ impl Evaluator {
             let task = self.evaluations.spawn(async move {
                 let evaluation = sources.evaluate(&request, &mut state).await;
                 let interval = request.rule.interval;
-                let pause = evaluation
+                let delay = evaluation
                     .incomplete
                     .as_ref()
                     .map_or(interval, |_| interval.min(INCOMPLETE_RETRY_DELAY));
                 (
                     evaluation,
                     ScheduledRule {
-                        due: started_at + pause,
+                        due: started_at + delay,
                         state,
                     },
                 )
@@ -429,11 +430,11 @@ impl Evaluator {
 /// The actions to take after an iteration is committed.
 #[derive(Default)]
 struct Step {
-    due: Vec<Notification>,
+    due_notifications: Vec<Notification>,
     has_work: bool,
-    open: BTreeMap<Name, OpenAlerts>,
+    open_alerts: BTreeMap<Name, OpenAlerts>,
     log_events: Vec<(u64, String)>,
-    attempted: Vec<Delivery>,
+    attempted_deliveries: Vec<Delivery>,
 }
 
 /// The open alerts of a rule.
@@ -451,7 +452,7 @@ impl Step {
             tracing::info!(alert, headline, "alert changed");
         }
 
-        for attempt in &self.attempted {
+        for attempt in &self.attempted_deliveries {
             let channel = attempt.channel.as_str();
             let delivery = attempt.id;
             let error = attempt.error.as_deref();

@@ -56,9 +56,9 @@ pub(super) fn update_gauges(alerts: Option<&Alerts>) {
         .filter(|state| *state != State::Resolved)
     {
         for severity in Severity::ALL {
-            let open = alerts.into_iter().flat_map(Alerts::open);
+            let open_alerts = alerts.into_iter().flat_map(Alerts::open);
             let matching =
-                open.filter(|alert| (alert.state(), alert.severity) == (state, severity));
+                open_alerts.filter(|alert| (alert.state(), alert.severity) == (state, severity));
             gauge!(ALERTS, "state" => state.as_str(), "severity" => severity.as_str())
                 .set(number(matching.count()));
         }
@@ -72,14 +72,15 @@ pub(super) struct Series(BTreeMap<Name, BTreeSet<String>>);
 impl Series {
     /// Updates a rule's gauges. Groups that no longer exist are set to zero.
     pub(super) fn show(&mut self, rule: &Name, groups: &GroupCounts) {
-        let room = SERIES_MAX.saturating_sub(self.0.values().map(BTreeSet::len).sum());
+        let remaining_series = SERIES_MAX.saturating_sub(self.0.values().map(BTreeSet::len).sum());
         let exported = self.0.entry(rule.clone()).or_default();
-        let room = room.min(SERIES_OF_RULE_MAX.saturating_sub(exported.len()));
+        let remaining_series =
+            remaining_series.min(SERIES_OF_RULE_MAX.saturating_sub(exported.len()));
         let new_groups = groups
             .counts
             .keys()
             .filter(|group| !exported.contains(*group));
-        let new_groups: Vec<_> = new_groups.take(room).cloned().collect();
+        let new_groups: Vec<_> = new_groups.take(remaining_series).cloned().collect();
         exported.extend(new_groups);
 
         for group in &*exported {

@@ -97,12 +97,15 @@ impl AlertService {
 }
 
 fn restrict(scope: &Scope, query: AlertListQuery) -> Result<AlertListQuery, ServiceError> {
-    let within = match &scope.0 {
+    let device_scope = match &scope.0 {
         AccessScope::Nothing => return Err(ServiceError::new(Kind::Forbidden)),
         AccessScope::Devices(devices) => Some(devices.clone()),
         AccessScope::Everything => None,
     };
-    Ok(AlertListQuery { within, ..query })
+    Ok(AlertListQuery {
+        within: device_scope,
+        ..query
+    })
 }
 
 /// Replaces the default message, which mentions a device.

@@ -89,7 +89,10 @@ impl AlertService {
             },
         };
 
-        let (groups, missing) = request.store.survey(&probe, &request.tracked).await?;
+        let (groups, missing) = request
+            .store
+            .survey(&probe, &request.tracked_devices)
+            .await?;
         let all_groups = groups.counts.keys().cloned().collect();
         Ok(Preview {
             evaluation: rule.evaluate(groups, missing, &mut GroupSizes::default(), &all_groups),
@@ -137,8 +140,8 @@ impl AlertService {
                 store: sources.router.alerts()?,
                 rule,
                 silences: sources.catalog.read(|catalog| catalog.silences().into()),
-                open: BTreeSet::new(),
-                tracked: BTreeSet::new(),
+                open_groups: BTreeSet::new(),
+                tracked_devices: BTreeSet::new(),
                 series: Arc::default(),
             };
             if let Condition::Devices(rule) = &request.rule.condition {

@@ -72,9 +72,9 @@ pub(super) struct EvaluationRequest {
     pub(super) rule: Rule,
     pub(super) silences: Arc<[Silence]>,
     /// The groups that have an open alert.
-    pub(super) open: BTreeSet<String>,
+    pub(super) open_groups: BTreeSet<String>,
     /// The devices that belong to these alerts.
-    pub(super) tracked: BTreeSet<String>,
+    pub(super) tracked_devices: BTreeSet<String>,
     pub(super) series: Arc<Mutex<Series>>,
 }
 
@@ -88,9 +88,9 @@ impl Sources {
         let result = match &request.rule.condition {
             Condition::Devices(rule) => self.devices(request, rule, state).await,
             Condition::Stream(name, silent_for) => self.stream(name, *silent_for, state).await,
-            Condition::Rollout => Ok(self.rollouts(&request.open, state)),
+            Condition::Rollout => Ok(self.rollouts(&request.open_groups, state)),
             Condition::RolloutFailures => self
-                .rollout_failures(&request.open, state)
+                .rollout_failures(&request.open_groups, state)
                 .await
                 .map_err(unserved),
             Condition::Certificate(window) => {
@@ -137,14 +137,19 @@ impl Sources {
         let probe = self.probe(request, rule)?;
         let (groups, missing) = request
             .store
-            .survey(&probe, &request.tracked)
+            .survey(&probe, &request.tracked_devices)
             .await
             .map_err(unserved)?;
         if missing == 0 {
             request.series.lock().show(name, &groups);
         }
 
-        let mut evaluation = rule.evaluate(groups, missing, &mut state.populations, &request.open);
+        let mut evaluation = rule.evaluate(
+            groups,
+            missing,
+            &mut state.populations,
+            &request.open_groups,
+        );
         evaluation.mention_maintenance(name, &request.silences, now);
         Ok(evaluation)
     }
@@ -214,13 +219,13 @@ impl Sources {
             .collect())
     }
 
-    fn rollouts(&self, open: &BTreeSet<String>, state: &mut RuleState) -> Evaluation {
+    fn rollouts(&self, open_groups: &BTreeSet<String>, state: &mut RuleState) -> Evaluation {
         self.reload_rollouts(state);
         let now = self.clock.shared();
         let rollouts = state.rollouts.iter();
         let findings = rollouts.map(|rollout| Finding::for_rollout(rollout, DRIVER_ACTOR, now));
         findings
-            .filter(|finding| finding.level != Level::Clear || open.contains(&finding.group))
+            .filter(|finding| finding.level != Level::Clear || open_groups.contains(&finding.group))
             .collect()
     }
 
@@ -306,7 +311,11 @@ impl Sources {
                 .router
                 .certificates(filter.clone(), after, CERTIFICATE_PAGE_SIZE)
                 .await?;
-            for certificate in page.certificates.iter().filter(|one| one.not_before <= now) {
+            for certificate in page
+                .certificates
+                .iter()
+                .filter(|certificate| certificate.not_before <= now)
+            {
                 for device in certificate.devices() {
                     devices.remove(device.as_str());
                 }

@@ -18,11 +18,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn refresh(cluster: &ClusterService, rollouts: &Rollouts) -> bool {
     let store = &cluster.0.artifacts;
     let now = cluster.0.clock.shared();
-    let mut needed = BTreeMap::new();
+    let mut required_artifacts = BTreeMap::new();
     for rollout in rollouts.iter() {
         // Devices finish the jobs that they started before an abort.
         if rollout.status.state != State::Done && !rollout.is_expired(now) {
-            needed.extend(
+            required_artifacts.extend(
                 rollout
                     .files
                     .artifacts()
@@ -31,16 +31,16 @@ pub(crate) async fn refresh(cluster: &ClusterService, rollouts: &Rollouts) -> bo
         }
     }
 
-    let probes: Vec<_> = needed
+    let probes: Vec<_> = required_artifacts
         .values()
         .map(|artifact| is_available(cluster, artifact))
         .collect();
     let results = join_all(probes).await;
-    let missing = needed
+    let missing = required_artifacts
         .keys()
         .zip(results)
         .filter_map(|(digest, exists)| (!exists).then_some(*digest));
-    let lacks_url_key = !needed.is_empty()
+    let lacks_url_key = !required_artifacts.is_empty()
         && store
             .catalog
             .upgrade()
@@ -50,7 +50,7 @@ pub(crate) async fn refresh(cluster: &ClusterService, rollouts: &Rollouts) -> bo
         missing: missing.collect(),
         lacks_url_key,
     };
-    !needed.is_empty()
+    !required_artifacts.is_empty()
 }
 
 /// One reachable replica is enough, because every other node fetches the file from it.

@@ -171,22 +171,22 @@ impl FetchArtifact {
             .map(|node| async move { (node, cluster.call(node, self, FETCH_TIMEOUT).await) })
             .buffer_unordered(COPIES);
 
-        let mut copies = 0;
+        let mut replica_count = 0;
         let mut cause = "too few nodes are running".to_owned();
-        while copies < required {
+        while replica_count < required {
             match results.next().await {
-                Some((_, Ok(_))) => copies += 1,
+                Some((_, Ok(_))) => replica_count += 1,
                 Some((node, Err(error))) => cause = format!("node {node}: {error}"),
                 None => {
                     return Err(format!(
-                        "the file is on {copies} of {required} required nodes: {cause}"
+                        "the file is on {replica_count} of {required} required nodes: {cause}"
                     ));
                 },
             }
         }
 
         // Any node that misses this fetches the file later.
-        let remaining = results.take(COPIES - copies).count();
+        let remaining = results.take(COPIES - replica_count).count();
         if tokio::time::timeout(EXTRA_COPY_TIMEOUT, remaining)
             .await
             .is_err()

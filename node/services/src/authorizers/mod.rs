@@ -279,13 +279,13 @@ impl Authorizers {
     ) -> Result<Grant, AuthError> {
         let entry = self
             .select(attempt, default)
-            .map_err(|cause| AuthError::NotAuthorized.because(cause))?;
+            .map_err(|cause| AuthError::NotAuthorized.with_cause(cause))?;
         let (error, cause) = match self.decide(&entry, attempt, Purpose::Authenticate).await {
             Ok(decision) => return Ok(entry.grant(decision)),
             Err(Refusal::Rejected(cause)) => (AuthError::BadCredentials, cause),
             Err(Refusal::Undecided(cause)) => (AuthError::Busy, cause),
         };
-        Err(error.because(format!("authorizer `{}`: {cause}", entry.name)))
+        Err(error.with_cause(format!("authorizer `{}`: {cause}", entry.name)))
     }
 
     fn select(&self, attempt: &Attempt, default: Option<&Name>) -> Result<Arc<Entry>, String> {

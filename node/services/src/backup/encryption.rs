@@ -40,9 +40,9 @@ impl ChunkCipher {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    fn encrypt(&mut self, plain: &[u8], is_last: bool) -> Vec<u8> {
+    fn encrypt(&mut self, plaintext: &[u8], is_last: bool) -> Vec<u8> {
         let nonce = self.next_nonce(is_last);
-        let mut chunk = plain.to_vec();
+        let mut chunk = plaintext.to_vec();
         self.key
             .seal_in_place_append_tag(nonce, Aad::from(HEADER), &mut chunk)
             .expect("a chunk is far below the size limit of AES-GCM");
@@ -84,9 +84,9 @@ impl Encryptor {
     }
 
     /// Returns the next bytes of the file, which may be none.
-    pub fn update(&mut self, plain: &[u8]) -> Vec<u8> {
+    pub fn update(&mut self, plaintext: &[u8]) -> Vec<u8> {
         let mut output = std::mem::take(&mut self.header);
-        self.pending.extend_from_slice(plain);
+        self.pending.extend_from_slice(plaintext);
         for chunk in self.pending.chunks_exact(CHUNK_BYTES) {
             output.extend(self.cipher.encrypt(chunk, false));
         }
@@ -105,7 +105,7 @@ impl Encryptor {
 pub struct Decryptor<R> {
     input: R,
     cipher: Option<ChunkCipher>,
-    plain: Cursor<Vec<u8>>,
+    plaintext: Cursor<Vec<u8>>,
     has_ended: bool,
 }
 
@@ -127,7 +127,7 @@ impl<R: Read> Decryptor<R> {
         Ok(Self {
             input,
             cipher,
-            plain: Cursor::new(start),
+            plaintext: Cursor::new(start),
             has_ended: false,
         })
     }
@@ -139,7 +139,7 @@ impl<R: Read> Decryptor<R> {
 
 impl<R: Read> Read for Decryptor<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.plain.read(buffer)?;
+        let count = self.plaintext.read(buffer)?;
         if count > 0 || buffer.is_empty() || self.has_ended {
             return Ok(count);
         }
@@ -149,11 +149,11 @@ impl<R: Read> Read for Decryptor<R> {
 
         let chunk = read_up_to(&mut self.input, CHUNK_BYTES + TAG_BYTES)?;
         let is_last = chunk.len() < CHUNK_BYTES + TAG_BYTES;
-        let plain = cipher.decrypt(chunk, is_last);
-        let damaged = || io::Error::other("the encrypted backup is damaged or truncated");
-        self.plain = Cursor::new(plain.ok_or_else(damaged)?);
+        let plaintext = cipher.decrypt(chunk, is_last);
+        let damaged_error = || io::Error::other("the encrypted backup is damaged or truncated");
+        self.plaintext = Cursor::new(plaintext.ok_or_else(damaged_error)?);
         self.has_ended = is_last;
-        self.plain.read(buffer)
+        self.plaintext.read(buffer)
     }
 }
 

@@ -134,7 +134,7 @@ impl Writer {
                 continue;
             };
 
-            let copy = async {
+            let copy_files = async {
                 check_no_removal(initial_map, &map)?;
                 if extras.history {
                     self.write_history(holder, node).await?;
@@ -145,7 +145,7 @@ impl Writer {
                 check_no_removal(initial_map, &self.cluster.0.control_plane.map())
             };
 
-            match copy.await {
+            match copy_files.await {
                 Err(Failed(reason)) => {
                     let reason = format!("cannot read the files of node {holder}: {reason}");
                     self.omit(Omission::Files(node.0), reason).await?;

@@ -48,7 +48,7 @@ pub struct BackupSettings {
     /// At least one second.
     pub interval: Duration,
     pub offset: Duration,
-    pub keep: usize,
+    pub retention_count: usize,
     pub max_age: Duration,
     pub extras: Extras,
     /// Read for each backup, because a restore also reads its current contents.
@@ -111,9 +111,9 @@ impl Listing {
 
     /// A partial backup never displaces a complete one. It expires at the latest when it is older
     /// than `keep` complete ones.
-    fn expired(&self, keep: usize) -> Vec<&str> {
-        let oldest_kept = self.complete.iter().nth_back(keep - 1);
-        let complete = self.complete.iter().rev().skip(keep);
+    fn expired(&self, retention_count: usize) -> Vec<&str> {
+        let oldest_kept = self.complete.iter().nth_back(retention_count - 1);
+        let complete = self.complete.iter().rev().skip(retention_count);
         let partial = self
             .partial
             .iter()
@@ -122,7 +122,7 @@ impl Listing {
             .filter_map(|(newer_count, backup)| {
                 let is_outdated =
                     oldest_kept.is_some_and(|oldest| backup.started_at < oldest.started_at);
-                (newer_count >= keep || is_outdated).then_some(backup)
+                (newer_count >= retention_count || is_outdated).then_some(backup)
             });
         complete
             .chain(partial)
@@ -291,12 +291,16 @@ impl Scheduler {
     }
 
     async fn prune(&mut self) -> Result<()> {
-        if self.listing.expired(self.settings.keep).is_empty() {
+        if self
+            .listing
+            .expired(self.settings.retention_count)
+            .is_empty()
+        {
             return Ok(());
         }
         // An older listing could count backups that no longer exist.
         self.list().await?;
-        for name in self.listing.expired(self.settings.keep) {
+        for name in self.listing.expired(self.settings.retention_count) {
             let deleted = self.settings.destination.delete(name).await;
             deleted.with_context(|| format!("cannot delete the expired backup {name}"))?;
         }
@@ -405,7 +409,7 @@ mod tests {
             destination: Destination::Folder(PathBuf::new()),
             interval: Duration::from_hours(24),
             offset: Duration::from_hours(2),
-            keep: 1,
+            retention_count: 1,
             max_age: Duration::MAX,
             extras: Extras::default(),
             passphrase_file: None,

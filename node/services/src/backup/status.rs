@@ -87,7 +87,7 @@ impl ScheduleState {
             destination: settings.destination.to_string(),
             every_seconds: settings.interval.as_secs(),
             max_age_seconds: settings.max_age.as_secs(),
-            keep: settings.keep as u64,
+            keep: settings.retention_count as u64,
             encrypted: settings.is_encrypted,
         };
         *self.0.lock() = Some(ScheduleReport {

@@ -68,13 +68,13 @@ pub fn stream(
             },
             Err(BackupWriteError::Failed(reason)) => {
                 tracing::warn!(why = %reason, "backup failed");
-                let advice = if writer.is_partial() {
+                let hint = if writer.is_partial() {
                     ""
                 } else {
                     ". To back up only the available data, add --partial"
                 };
                 let message = format!(
-                    "{reason}. See `umbel ctl shard list --trouble` and `umbel ctl node list`, and retry when they show no problems{advice}"
+                    "{reason}. See `umbel ctl shard list --trouble` and `umbel ctl node list`, and retry when they show no problems{hint}"
                 );
 
                 drop(writer.write_bytes(encode_abort_frame(&message)).await);

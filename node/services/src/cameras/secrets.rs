@@ -112,7 +112,7 @@ impl CameraSecrets {
         let now = self.issuer.signers.now();
         ValidityPeriod::from_certificate(&der).is_ok_and(|period| now < period.renewal_due())
             && !access.has_revoked(&certificate_id(&der).to_string())
-            && access.authorities().validate(&[der], now).is_ok()
+            && access.client_ca_store().validate(&[der], now).is_ok()
     }
 
     /// Issues a certificate and returns it with its expiry. It is registered first, so that it can

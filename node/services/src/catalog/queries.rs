@@ -38,8 +38,8 @@ pub async fn list(
     services.catalog.read(|catalog| {
         let mut bytes = 0;
         let resources = catalog.list(kind, after);
-        for (name, resource) in
-            resources.filter(|(name, _)| scope.shows(kind, name) && !hidden.contains(name))
+        for (name, resource) in resources
+            .filter(|(name, _)| scope.is_resource_visible(kind, name) && !hidden.contains(name))
         {
             if page.resources.len() == limit || bytes > PAGE_BYTES_MAX {
                 page.next = page.resources.last().map(|(name, _)| name.clone());

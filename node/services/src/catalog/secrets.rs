@@ -22,8 +22,8 @@ use crate::certificates::Vault;
 pub struct DecryptError(&'static str);
 
 impl Cipher for SecretCipher {
-    fn encrypt(&self, context: &str, plain: &str) -> Option<String> {
-        Self::encrypt(self, context, plain)
+    fn encrypt(&self, context: &str, plaintext: &str) -> Option<String> {
+        Self::encrypt(self, context, plaintext)
     }
 
     fn decrypt(&self, context: &str, ciphertext: &str) -> Option<String> {

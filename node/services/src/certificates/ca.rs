@@ -121,8 +121,8 @@ impl Signers {
 
     /// Checks that a CA can sign for the devices of a site.
     pub(crate) fn check_ca(&self, site: Option<&str>) -> Result<(), SignError> {
-        let trusts = |certificate: &CertificateDer<'_>| self.trusted_cas.contains(certificate);
-        match select_ca(&self.catalog_cas(), None, site, self.now(), &trusts) {
+        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted_cas.contains(certificate);
+        match select_ca(&self.catalog_cas(), None, site, self.now(), &is_trusted) {
             Some(_) => Ok(()),
             None => Err(no_eligible_ca(site)),
         }

@@ -42,39 +42,40 @@ pub(super) fn accepts(
 pub(super) async fn prepare(
     services: &Services,
     document: &str,
-    by: &str,
+    actor: &str,
 ) -> Result<(), catalog::Refused> {
     for policy in DownlinkPolicy::all_of(document) {
-        match Box::pin(declare_downlink(services, policy, by)).await {
+        match Box::pin(declare_downlink(services, policy, actor)).await {
             Ok(()) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
             // Inline policies are the remedy for a full catalog, so they must work with one.
             Err(catalog::Refused::Rejected(error @ ChangeError::Full { .. })) => {
                 tracing::warn!(%error, "rules cannot protect a device topic of an inline policy");
             },
-            Err(refused) => return Err(refused),
+            Err(error) => return Err(error),
         }
     }
-    enable(services, by).await
+    enable(services, actor).await
 }
 
 async fn declare_downlink(
     services: &Services,
     policy: DownlinkPolicy,
-    by: &str,
+    actor: &str,
 ) -> Result<(), catalog::Refused> {
     let exists = |document: &str| versions(services, &downlink_name(document)).is_some();
-    if exists(&policy.exact) || exists(&policy.broad) {
+    if exists(&policy.exact) || exists(&policy.generalized) {
         return Ok(());
     }
     let count = services.catalog.read(|catalog| {
-        let all = catalog.list(Kind::Policy, None);
-        all.filter(|(name, _)| name.as_str().starts_with(DOWNLINK_PREFIX))
+        let policies = catalog.list(Kind::Policy, None);
+        policies
+            .filter(|(name, _)| name.as_str().starts_with(DOWNLINK_PREFIX))
             .count()
     });
     if count >= DOWNLINKS_MAX {
-        let what = "device topics of inline policies".into();
+        let limit_name = "device topics of inline policies".into();
         return Err(ChangeError::Full {
-            what,
+            what: limit_name,
             max: DOWNLINKS_MAX,
         }
         .into());
@@ -83,7 +84,7 @@ async fn declare_downlink(
     let document = if count < DOWNLINKS_MAX / 2 {
         policy.exact
     } else {
-        policy.broad
+        policy.generalized
     };
     let name = downlink_name(&document);
     revise(
@@ -91,7 +92,7 @@ async fn declare_downlink(
         &name,
         Verb::Create(document),
         Conditions::default(),
-        by,
+        actor,
     )
     .await
     .map(drop)

@@ -124,7 +124,7 @@ pub struct SigningOrder {
     /// Overrides the configured validity.
     pub validity: Option<Duration>,
     /// The current certificate, which is retired after the first use of the new one.
-    pub replaces: Option<CertificateDer<'static>>,
+    pub predecessor: Option<CertificateDer<'static>>,
     /// Name of the provisioning method.
     pub method: &'static str,
 }

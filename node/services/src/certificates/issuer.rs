@@ -192,11 +192,17 @@ impl CertificateIssuer {
             return Ok(());
         }
 
-        let presented = order.replaces.as_ref();
+        let presented = order.predecessor.as_ref();
         let retired = presented.filter(|presented| !self.is_shared(presented));
-        let replaced = match (retired, presented) {
-            (Some(own), _) => Some(self.predecessor_record(own, order).await?),
-            (None, Some(shared)) => self.router.certificate(&certificate_id(shared)).await?,
+        let predecessor = match (retired, presented) {
+            (Some(device_certificate), _) => {
+                Some(self.predecessor_record(device_certificate, order).await?)
+            },
+            (None, Some(shared_certificate)) => {
+                self.router
+                    .certificate(&certificate_id(shared_certificate))
+                    .await?
+            },
             (None, None) => None,
         };
 
@@ -204,7 +210,7 @@ impl CertificateIssuer {
         let row = parse_certificate_record(&issued.certificate.der, issuers)
             .map_err(IssuanceError::Failed)?;
         // A renewed certificate inherits its predecessor's permissions.
-        let inherited = replaced.unwrap_or_else(|| row.clone());
+        let inherited = predecessor.unwrap_or_else(|| row.clone());
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: order.method.to_owned(),
@@ -402,7 +408,7 @@ impl CertificateIssuer {
     }
 
     /// Returns the CAs of servers and devices, which devices should trust.
-    pub fn authorities(&self) -> Vec<CertificateDer<'static>> {
+    pub fn ca_certificates(&self) -> Vec<CertificateDer<'static>> {
         self.signers.device_trust_bundle()
     }
 
@@ -474,7 +480,7 @@ impl CertificateIssuer {
     }
 
     /// Returns the device's existing valid certificate for the key of this CSR.
-    pub(crate) fn given<'a>(
+    pub(crate) fn existing_certificate<'a>(
         &'a self,
         device: &'a DeviceId,
         csr: &'a SigningRequest,

@@ -411,7 +411,7 @@ fn placeholder_record(id: CertificateId, clients: &BTreeSet<ClientId>) -> Certif
     let mut devices = clients.iter().filter_map(ClientId::as_device);
     // A shared certificate belongs to no device.
     let device = match (devices.next(), devices.next()) {
-        (Some(only), None) => Some(only),
+        (Some(single_device), None) => Some(single_device),
         _ => None,
     };
     Certificate {

@@ -180,7 +180,7 @@ pub(super) async fn change(
 
         attempts += 1;
         let policies = updated.policies.clone();
-        match certificates.govern(updated, policies).await {
+        match certificates.replace_policies(updated, policies).await {
             Err(Refused::Certificate(CertificateError::Conflict(
                 CertificateConflict::Revision { .. },
             ))) if attempts < ATTEMPTS => {},

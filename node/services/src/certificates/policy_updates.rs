@@ -41,19 +41,20 @@ impl ClusterService {
 
     /// Notifies all nodes, including this one. On return, the reachable nodes have reauthorized.
     pub(crate) async fn broadcast_attachment(&self, attachment: Attachment) {
-        let remote = self.send_attachment(self.peer_ids(), &attachment);
-        let (missing, ()) = tokio::join!(remote, self.apply_attachment(attachment.clone()));
-        if missing.is_empty() {
+        let remote_update = self.send_attachment(self.peer_ids(), &attachment);
+        let (missing_nodes, ()) =
+            tokio::join!(remote_update, self.apply_attachment(attachment.clone()));
+        if missing_nodes.is_empty() {
             return;
         }
 
         let Ok(permit) = RETRY_PERMITS.try_acquire() else {
-            tracing::warn!(nodes = ?missing, "cannot notify these nodes of a certificate's policy change yet");
+            tracing::warn!(nodes = ?missing_nodes, "cannot notify these nodes of a certificate's policy change yet");
             return;
         };
-        let this = self.clone();
+        let cluster = self.clone();
         drop(tokio::spawn(async move {
-            this.retry_broadcast(missing, &attachment).await;
+            cluster.retry_broadcast(missing_nodes, &attachment).await;
             drop(permit);
         }));
     }

@@ -161,9 +161,9 @@ impl CertificateService {
         id: CertificateId,
     ) -> BoxFuture<'a, Result<Option<ScopedCertificate>, Refused>> {
         Box::pin(async move {
-            let found = Vec::from_iter(self.get(id).await?);
+            let certificates = Vec::from_iter(self.get(id).await?);
             Ok(self
-                .filter_by_scope(scope, found)
+                .filter_by_scope(scope, certificates)
                 .await
                 .pop()
                 .map(ScopedCertificate))
@@ -204,24 +204,24 @@ impl CertificateService {
         &'a self,
         scope: &'a Scope,
         filter: Filter,
-        mut order: AgePageRequest,
+        mut request: AgePageRequest,
     ) -> BoxFuture<'a, Result<AgePage, Refused>> {
         Box::pin(async move {
-            let limit = usize::from(order.limit);
-            order.limit = order.limit.saturating_add(1);
-            let mut all = self.router.certificates_by_age(filter, order).await?;
+            let limit = usize::from(request.limit);
+            request.limit = request.limit.saturating_add(1);
+            let mut records = self.router.certificates_by_age(filter, request).await?;
 
-            let has_more = all.len() > limit;
-            all.truncate(limit);
-            let last = all.last().filter(|_| has_more);
+            let has_more = records.len() > limit;
+            records.truncate(limit);
+            let last = records.last().filter(|_| has_more);
             let next = last.map(|last| (last.made_at, last.id));
-            let certificates = self.filter_by_scope(scope, all).await;
+            let certificates = self.filter_by_scope(scope, records).await;
             Ok(AgePage { certificates, next })
         })
     }
 
     /// Counts certificates by month of expiry.
-    pub fn ends(
+    pub fn expiries_by_month(
         &self,
         _scope: FleetScope,
         filter: Filter,
@@ -342,7 +342,7 @@ impl CertificateService {
 
     /// Sets a certificate's policies, if the record is unchanged since it was read. On return, they
     /// apply to open connections on all reachable nodes.
-    pub(crate) fn govern(
+    pub(crate) fn replace_policies(
         &self,
         certificate: Certificate,
         policies: Vec<Name>,

@@ -35,15 +35,17 @@ impl ClientService {
         Box::pin(async move {
             let Diagnosis { responses, missing } =
                 self.diagnose(DiagnosticsRequest::Backlogs).await?;
-            let mut all: Vec<(NodeId, Backlog)> = Vec::new();
+            let mut all_backlogs: Vec<(NodeId, Backlog)> = Vec::new();
             for (node, response) in responses {
                 if let DiagnosticsResponse::Backlogs(backlogs) = response {
-                    all.extend(backlogs.into_iter().map(|backlog| (node, backlog)));
+                    all_backlogs.extend(backlogs.into_iter().map(|backlog| (node, backlog)));
                 }
             }
 
             let mut backlogs = scope
-                .filter_by_device(&self.router, all, |(_, backlog)| backlog.client.as_str())
+                .filter_by_device(&self.router, all_backlogs, |(_, backlog)| {
+                    backlog.client.as_str()
+                })
                 .await;
             backlogs.sort_by_key(|(_, backlog)| Reverse(backlog.queued));
             backlogs.truncate(BACKLOGS_MAX);

@@ -26,13 +26,13 @@ impl NodeRpc for RelayReport {
 impl ClusterService {
     pub(super) async fn observe_across_cuts(&self) -> ClusterObservation {
         let mut observation = self.observe_cluster().await;
-        let reached: Vec<_> = observation.reports.keys().copied().collect();
+        let reachable_nodes: Vec<_> = observation.reports.keys().copied().collect();
 
         for node in self.peer_ids() {
-            if reached.contains(&node) || observation.is_linked(observation.me, node) {
+            if reachable_nodes.contains(&node) || observation.is_linked(observation.node_id, node) {
                 continue;
             }
-            let relay = reached
+            let relay = reachable_nodes
                 .iter()
                 .copied()
                 .find(|relay| observation.is_linked(*relay, node));

@@ -57,7 +57,7 @@ pub(super) fn describe_disk_problems(disk: Health) -> Vec<String> {
         (disk.full, DISK_FULL_MESSAGE.to_owned()),
         (disk.sync_stats.is_slow, slow_message),
     ];
-    let problems = problems.into_iter().filter(|(applies, _)| *applies);
+    let problems = problems.into_iter().filter(|(is_present, _)| *is_present);
     problems.map(|(_, message)| message).collect()
 }
 

@@ -163,7 +163,7 @@ impl ClusterService {
 
     pub(super) async fn observe_cluster(&self) -> ClusterObservation {
         ClusterObservation {
-            me: self.0.nodes.me(),
+            node_id: self.0.nodes.me(),
             reports: self.reports().await,
             map: self.0.control_plane.map(),
             peers: self.0.nodes.peers(),
@@ -173,7 +173,7 @@ impl ClusterService {
                 .links()
                 .cuts
                 .into_iter()
-                .map(|link| link.ends().into())
+                .map(|link| link.endpoints().into())
                 .collect(),
         }
     }

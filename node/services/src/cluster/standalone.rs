@@ -18,7 +18,7 @@ use super::{
 pub struct Standalone(Arc<ClusterMap>);
 
 impl Standalone {
-    pub fn new(me: NodeId, shards: u16, now: Timestamp) -> Self {
+    pub fn new(node_id: NodeId, shards: u16, now: Timestamp) -> Self {
         let no_address = SocketAddr::from(([127, 0, 0, 1], 0));
         let profile = Profile {
             addresses: Addresses {
@@ -37,18 +37,18 @@ impl Standalone {
         };
 
         let assignment = Assignment {
-            replicas: vec![me],
+            replicas: vec![node_id],
             ..Assignment::default()
         };
         let shards = (0..shards).map(|shard| (ShardId(shard), assignment.clone()));
         Self(Arc::new(ClusterMap {
-            nodes: BTreeMap::from([(me, node)]),
+            nodes: BTreeMap::from([(node_id, node)]),
             shards: shards.collect(),
             ..ClusterMap::default()
         }))
     }
 
-    fn refuse<T: Send + 'static>() -> BoxFuture<'static, Result<T, OperatorError>> {
+    fn reject_as_standalone<T: Send + 'static>() -> BoxFuture<'static, Result<T, OperatorError>> {
         let reason =
             "this node is standalone: there is no `bind` in [cluster] of its configuration";
         Box::pin(std::future::ready(Err(OperatorError::Conflict(
@@ -63,10 +63,10 @@ impl ControlPlane for Standalone {
     }
 
     fn command(&self, _: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
-        Self::refuse()
+        Self::reject_as_standalone()
     }
 
     fn create_token(&self, _: Duration) -> BoxFuture<'_, Result<Token, OperatorError>> {
-        Self::refuse()
+        Self::reject_as_standalone()
     }
 }

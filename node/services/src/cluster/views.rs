@@ -26,7 +26,7 @@ const LEAVING_MESSAGE: &str = "its replicas and its data move to other nodes, th
 
 /// Observed cluster state at one point in time.
 pub(super) struct ClusterObservation {
-    pub me: NodeId,
+    pub node_id: NodeId,
     /// Desired state.
     pub map: Arc<ClusterMap>,
     /// Reachability of the peers.
@@ -51,7 +51,7 @@ impl ClusterObservation {
                 .map
                 .identity
                 .map(|identity| identity.cluster.to_string()),
-            me: self.me.0,
+            me: self.node_id.0,
             meta_leader: self
                 .map
                 .shards
@@ -120,7 +120,7 @@ impl ClusterObservation {
             id: id.0,
             state,
             why: reasons,
-            is_me: id == self.me,
+            is_me: id == self.node_id,
             draining: matches!(
                 node.state,
                 Stage::Draining | Stage::Drained | Stage::Leaving

@@ -96,14 +96,14 @@ impl<'a> RowImporter<'a> {
     pub(super) fn new(
         store: &'a ImportStore,
         available_keys: &'a KeyAvailability,
-        rights: Arc<Permissions>,
+        permissions: Arc<Permissions>,
         options: ImportOptions,
     ) -> Self {
         Self {
             services: &store.services,
             store,
             available_keys,
-            permissions: rights,
+            permissions,
             options,
             key_generation: Mutex::default(),
         }
@@ -330,7 +330,7 @@ impl<'a> RowImporter<'a> {
             site: plan.site.clone(),
             ca: None,
             validity: self.options.validity,
-            replaces: None,
+            predecessor: None,
             method: ORIGIN,
         };
         let signed = issuer.sign(order).await?;
@@ -381,18 +381,18 @@ pub(super) async fn mark_enrolled(
 /// Keeps the certificates that the caller could issue now. Permissions can shrink after an import.
 pub fn retain_permitted<'a>(
     services: &'a Services,
-    rights: &'a Permissions,
+    permissions: &'a Permissions,
     certificates: &'a mut Vec<DeviceImportCertificate>,
 ) -> BoxFuture<'a, Result<(), ServiceError>> {
     Box::pin(async move {
-        if rights.manages_all_devices() {
+        if permissions.manages_all_devices() {
             return Ok(());
         }
         let mut permitted = Vec::new();
         for batch in certificates.chunks(BATCH_ROWS) {
             let checks: Vec<_> = batch
                 .iter()
-                .map(|certificate| may_issue(services, rights, &certificate.device).boxed())
+                .map(|certificate| may_issue(services, permissions, &certificate.device).boxed())
                 .collect();
             permitted.extend(try_join_all(checks).boxed().await?);
         }
@@ -404,17 +404,17 @@ pub fn retain_permitted<'a>(
 
 async fn may_issue(
     services: &Services,
-    rights: &Permissions,
+    permissions: &Permissions,
     id: &str,
 ) -> Result<bool, ServiceError> {
     let id = DeviceId::parse(id).map_err(internal)?;
     let Some(device) = services.devices.get(&id).await? else {
         return Ok(false);
     };
-    let grant = Grantor::new(services, rights).check_certificate(
+    let grant = Grantor::new(services, permissions).check_certificate(
         (&id, Some(&device)),
         &device.record.attributes,
         &[],
     );
-    Ok(grant.is_ok() && Scope(rights.scope(Area::Devices, Verb::Write)).contains(&device))
+    Ok(grant.is_ok() && Scope(permissions.scope(Area::Devices, Verb::Write)).contains(&device))
 }

@@ -37,7 +37,7 @@ const PREVIEW_CHANGES_MAX: usize = 100;
 /// Runs every check of an import, and changes nothing.
 pub fn preview(
     store: &ImportStore,
-    rights: Arc<Permissions>,
+    permissions: Arc<Permissions>,
     mut file: DeviceFile,
     options: ImportOptions,
 ) -> BoxFuture<'_, Result<DeviceImportPreview, ServiceError>> {
@@ -45,7 +45,7 @@ pub fn preview(
         let services = store.services.as_ref();
         require_ca(services, options)?;
         let available_keys = KeyAvailability::default();
-        let importer = RowImporter::new(store, &available_keys, rights, options);
+        let importer = RowImporter::new(store, &available_keys, permissions, options);
         let mut counts = DeviceImportCounts::default();
         let mut rows = Vec::new();
         let mut ca_expiry: Option<Timestamp> = None;

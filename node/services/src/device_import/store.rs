@@ -152,11 +152,11 @@ impl ImportStore {
 
     /// Adds a running import. It can displace an old report, but never private keys.
     pub(super) async fn create(&self, total: usize) -> Result<Record, ServiceError> {
-        let earlier = self.records().await?;
+        let existing = self.records().await?;
         let is_disposable =
             |record: &&Record| record.certificate_pages == 0 && !record.import.state.is_active();
-        if earlier.len() >= IMPORTS_MAX
-            && let Some(oldest) = earlier.iter().rfind(is_disposable)
+        if existing.len() >= IMPORTS_MAX
+            && let Some(oldest) = existing.iter().rfind(is_disposable)
         {
             self.delete(&oldest.import.id).await?;
         }
@@ -212,11 +212,11 @@ impl ImportStore {
         failures: &[DeviceImportRow],
         certificates: &[DeviceImportCertificate],
     ) -> Result<(), ServiceError> {
-        let until = record.import.expires_at.0;
+        let expires_at = record.import.expires_at.0;
         if !failures.is_empty() {
             let key = record.page_key(Series::Failures, record.failure_pages);
             let page = serde_json::to_string(failures).map_err(internal)?;
-            retry(|| self.swap(&key, None, &page, until)).await?;
+            retry(|| self.swap(&key, None, &page, expires_at)).await?;
             record.failure_pages += 1;
         }
 
@@ -225,15 +225,15 @@ impl ImportStore {
                 self.open_receipt(record).await?;
             }
             let key = record.page_key(Series::Certificates, record.certificate_pages);
-            let plain = serde_json::to_string(certificates).map_err(internal)?;
+            let plaintext = serde_json::to_string(certificates).map_err(internal)?;
             let page = self
                 .services
                 .issuer
                 .signers
                 .cipher()
-                .and_then(|cipher| cipher.encrypt(&key, &plain));
+                .and_then(|cipher| cipher.encrypt(&key, &plaintext));
             let page = page.ok_or_else(|| internal("the private keys cannot be encrypted"))?;
-            retry(|| self.swap(&key, None, &page, until)).await?;
+            retry(|| self.swap(&key, None, &page, expires_at)).await?;
             record.certificate_pages += 1;
             record.import.counts.certificates += certificates.len();
         }

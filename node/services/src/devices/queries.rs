@@ -123,9 +123,9 @@ impl DeviceService {
         &self,
         scope: &Scope,
         filter: Filter,
-        by: Option<String>,
+        group_by: Option<String>,
     ) -> BoxFuture<'_, Result<ClusterTally, Refused>> {
-        Box::pin(self.count_with_dynamic_groups(scope.narrow(filter), by))
+        Box::pin(self.count_with_dynamic_groups(scope.narrow(filter), group_by))
     }
 
     /// Returns the map of the matching devices, and the shards that did not respond.
@@ -143,9 +143,9 @@ impl DeviceService {
         scope: &'a Scope,
     ) -> BoxFuture<'a, Result<Vec<Quarantined>, Refused>> {
         Box::pin(async move {
-            let all = self.router.quarantined().await?;
+            let entries = self.router.quarantined().await?;
             Ok(scope
-                .filter_by_device(&self.router, all, |entry| entry.device.as_str())
+                .filter_by_device(&self.router, entries, |entry| entry.device.as_str())
                 .await)
         })
     }

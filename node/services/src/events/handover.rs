@@ -134,21 +134,21 @@ impl NodeRpc for AdoptFiles {
 
 impl EventService {
     async fn adopt(&self, AdoptFiles { shard, files }: AdoptFiles) -> Result<u64, String> {
-        let copies = files.iter().map(|(device, file)| self.copy(device, file));
-        let copies = join_all(copies.collect::<Vec<_>>()).await;
+        let copy_results = files.iter().map(|(device, file)| self.copy(device, file));
+        let copy_results = join_all(copy_results.collect::<Vec<_>>()).await;
 
         let mut replacements = Vec::new();
-        let mut stored = Vec::new();
+        let mut stored_files = Vec::new();
         let mut failure = None;
-        for ((device, file), copy) in files.into_iter().zip(copies) {
-            match copy {
-                Ok(mut copy) => {
-                    let attachments = std::mem::take(&mut copy.attachments);
+        for ((device, file), copied_file) in files.into_iter().zip(copy_results) {
+            match copied_file {
+                Ok(mut copied_file) => {
+                    let attachments = std::mem::take(&mut copied_file.attachments);
                     replacements.push(Replacement {
                         attachments,
                         ..file
                     });
-                    stored.push(copy);
+                    stored_files.push(copied_file);
                 },
                 // It expired meanwhile, or was lost earlier.
                 Err(MediaError::Gone) => {
@@ -160,7 +160,7 @@ impl EventService {
 
         let referenced = self.store.replace_attachments(shard, replacements).await;
         let referenced = referenced.map_err(describe)?;
-        super::resolve(stored, &referenced).await;
+        super::resolve(stored_files, &referenced).await;
         failure.map_or(Ok(referenced.len() as u64), Err)
     }
 

@@ -111,7 +111,8 @@ impl LocalMedia {
             .await
             .map_err(CleanupError::from);
         // A node without files skips the query.
-        let is_used = self.files.used_bytes() > 0 || self.files.place() == MediaLocation::Bucket;
+        let is_used =
+            self.files.used_bytes() > 0 || self.files.storage_location() == MediaLocation::Bucket;
         let collected = if is_used {
             self.collect().await
         } else {
@@ -136,7 +137,7 @@ impl LocalMedia {
             .collect_some(&store, MediaLocation::Node(self.nodes.me()))
             .await?
         {}
-        if self.files.place() == MediaLocation::Bucket {
+        if self.files.storage_location() == MediaLocation::Bucket {
             while self.collect_some(&store, MediaLocation::Bucket).await? {}
         }
         Ok(())

@@ -45,11 +45,11 @@ pub struct StreamOptions {
 impl StreamOptions {
     pub fn includes(&self, event: &Event) -> bool {
         let kind = event.change.name();
-        self.kind.as_ref().is_none_or(|wanted| wanted == kind)
+        self.kind.as_ref().is_none_or(|expected| expected == kind)
             && self
                 .client
                 .as_ref()
-                .is_none_or(|wanted| *wanted == event.client)
+                .is_none_or(|expected| *expected == event.client)
     }
 }
 
@@ -264,11 +264,11 @@ impl Reader {
 
     fn on_lag(&mut self, next: u64) {
         self.live_sequence = next.saturating_sub(1);
-        let known = self
+        let known_positions = self
             .cursor
             .positions()
             .filter(|(_, position)| position.is_known());
-        for (shard, _) in known.collect::<Vec<_>>() {
+        for (shard, _) in known_positions.collect::<Vec<_>>() {
             self.schedule_replay(shard);
         }
         self.push(

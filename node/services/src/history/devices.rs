@@ -93,7 +93,7 @@ impl StoredDevices {
                 merged.merge(result, &query);
                 self.ranges.push(range);
             } else {
-                unread.extend(halves(range).ok_or_else(too_large)?);
+                unread.extend(split_in_half(range).ok_or_else(too_large)?);
             }
         }
         Ok(merged.into_devices())
@@ -101,7 +101,7 @@ impl StoredDevices {
 }
 
 /// Splits a range at a whole hour.
-fn halves(range: TimeRange) -> Option<[TimeRange; 2]> {
+fn split_in_half(range: TimeRange) -> Option<[TimeRange; 2]> {
     let middle = range.from.millis().midpoint(range.to.millis());
     let middle = Timestamp::from_millis(middle - middle % HOUR);
     (middle > range.from).then_some([

@@ -74,17 +74,17 @@ impl HistoryHandover {
 /// Lists the files of each history, after its queued records and its due maintenance are written.
 async fn read_manifests(cluster: &ClusterService) -> Result<BTreeMap<NodeId, Manifest>, String> {
     let history = &cluster.0.history;
-    let me = cluster.0.nodes.me();
+    let node_id = cluster.0.nodes.me();
     let map = cluster.0.control_plane.map();
-    let Some(own_store) = history.store.clone() else {
+    let Some(local_store) = history.store.clone() else {
         return Ok(BTreeMap::new());
     };
 
     let read = history.with_inherited(move |inherited| {
-        own_store.settle();
-        let mut manifests = BTreeMap::from([(me, inherited.manifest(None)?)]);
+        local_store.settle();
+        let mut manifests = BTreeMap::from([(node_id, inherited.manifest(None)?)]);
         for origin in map.departures.keys() {
-            if map.history_holder(*origin) == Some(me) {
+            if map.history_holder(*origin) == Some(node_id) {
                 if let Some(store) = inherited.open(origin.0)? {
                     store.settle();
                 }

@@ -48,18 +48,18 @@ pub(super) async fn subtract_copies<'a>(
     }
 
     let mut window = shared_range(embedded, remote, *step, range.to)?;
-    for finer in NARROWING_STEPS {
-        let narrowing = Query::Series {
+    for finer_step in NARROWING_STEPS {
+        let narrowing_query = Query::Series {
             devices: devices.clone(),
             metrics: metrics.clone(),
             range: window,
-            step: finer,
+            step: finer_step,
             by_device: false,
         };
-        if finer < *step
-            && let Some([first, second]) = read_both(narrowing).await
+        if finer_step < *step
+            && let Some([first, second]) = read_both(narrowing_query).await
         {
-            window = shared_range(&first, &second, finer, window.to)?;
+            window = shared_range(&first, &second, finer_step, window.to)?;
         }
     }
 
@@ -76,7 +76,7 @@ pub(super) async fn subtract_copies<'a>(
         let boundary = boundary_originals(&page, &originals, &candidates, read_both).await?;
         after = originals.cut.into_iter().chain(candidates.cut).min();
         for sample in &candidates.samples {
-            let is_on_page = after.is_none_or(|cut| sample.position <= cut);
+            let is_on_page = after.is_none_or(|cutoff| sample.position <= cutoff);
             if is_on_page && (originals.has_sample(sample) || boundary.has_sample(sample)) {
                 subtract(remote, sample, range.from, *step, *by_device);
             }
@@ -115,7 +115,7 @@ async fn boundary_originals<'a>(
             continue;
         }
 
-        let instant = Query::Samples {
+        let point_query = Query::Samples {
             devices: devices
                 .get(end.device as usize)
                 .cloned()
@@ -129,8 +129,8 @@ async fn boundary_originals<'a>(
             after: None,
             limit: PAGE,
         };
-        let [found, _] = read_both(instant).await?;
-        for mut sample in found.samples {
+        let [embedded_result, _] = read_both(point_query).await?;
+        for mut sample in embedded_result.samples {
             sample.position.device = end.device;
             originals.samples.push(sample);
         }
@@ -149,10 +149,12 @@ fn subtract(
     let device = if by_device { sample.position.device } else { 0 };
     let at = sample.position.at.millis();
     let start = Timestamp::from_millis(at - at.saturating_sub(from.millis()) % step.max(1));
-    let found = result
+    let bucket_index = result
         .buckets
         .binary_search_by_key(&(device, start, &*sample.metric), sort_key);
-    if let Some(bucket) = found.ok().and_then(|index| result.buckets.get_mut(index))
+    if let Some(bucket) = bucket_index
+        .ok()
+        .and_then(|index| result.buckets.get_mut(index))
         && bucket.summary.count > 0
     {
         bucket.summary.count -= 1;
@@ -171,7 +173,7 @@ fn shared_range(
     step: u64,
     end: Timestamp,
 ) -> Option<TimeRange> {
-    let starts = first
+    let bucket_starts = first
         .buckets
         .iter()
         .filter(|bucket| {
@@ -181,9 +183,9 @@ fn shared_range(
                 .is_ok()
         })
         .map(|bucket| bucket.at);
-    let last = starts.clone().max()?;
+    let last = bucket_starts.clone().max()?;
     Some(TimeRange {
-        from: starts.min()?,
+        from: bucket_starts.min()?,
         to: Timestamp::from_millis(last.millis().saturating_add(step)).min(end),
     })
 }

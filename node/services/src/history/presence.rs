@@ -39,7 +39,7 @@ pub async fn changed_since(
             after: at,
         };
         let Some(result) = reader.try_query(query).await? else {
-            key_ranges.extend(key_range.halves().ok_or_else(too_large)?);
+            key_ranges.extend(key_range.split_in_half().ok_or_else(too_large)?);
             continue;
         };
 

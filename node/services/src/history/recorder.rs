@@ -73,8 +73,8 @@ impl HistoryPort for Recorder {
                         *sequence,
                         &report.readings,
                     );
-                    if let Some(note) = stream_note(report) {
-                        rows.record_event(device, report.at, report.received_at, *sequence, &note);
+                    if let Some(event) = stream_note(report) {
+                        rows.record_event(device, report.at, report.received_at, *sequence, &event);
                     }
                 }
             });
@@ -83,8 +83,8 @@ impl HistoryPort for Recorder {
                 for SequencedReport { report, .. } in &reports {
                     let device = report.device.as_str();
                     history.record(device, report.at, report.received_at, &report.readings);
-                    if let Some(note) = stream_note(report) {
-                        history.record_event(device, report.at, report.received_at, &note);
+                    if let Some(event) = stream_note(report) {
+                        history.record_event(device, report.at, report.received_at, &event);
                     }
                 }
             });

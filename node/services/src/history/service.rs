@@ -82,15 +82,15 @@ impl<'a> HistoryReader<'a> {
             self.has_loaded_erasures = true;
         }
 
-        let mut gathered = self.services.history.query_loaded(query).await?;
-        self.gaps.truncated |= is_series && gathered.result.cut.take().is_some();
+        let mut merged = self.services.history.query_loaded(query).await?;
+        self.gaps.truncated |= is_series && merged.result.cut.take().is_some();
         let to_ids = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
-        self.gaps.missing_nodes.extend(to_ids(gathered.missing));
-        self.gaps.damaged_nodes.extend(to_ids(gathered.damaged));
-        self.gaps.lost_nodes.extend(to_ids(gathered.lost));
+        self.gaps.missing_nodes.extend(to_ids(merged.missing));
+        self.gaps.damaged_nodes.extend(to_ids(merged.damaged));
+        self.gaps.lost_nodes.extend(to_ids(merged.lost));
 
-        match gathered.result.exceeded {
-            None => Ok(Some(gathered.result)),
+        match merged.result.exceeded {
+            None => Ok(Some(merged.result)),
             Some(LimitExceeded::Size) => Ok(None),
             Some(LimitExceeded::Time) => Err(ServiceError::new(Kind::Overloaded).with_detail(
                 "the query timed out: use a shorter time range, fewer devices, or a step of whole hours",
@@ -189,15 +189,15 @@ impl HistoryService {
         Box::pin(async move {
             Box::pin(self.erasures.restrict(&mut query)).await?;
             // The nodes go first. Otherwise, a spool that drains between the two reads would hide a gap.
-            let mut gathered = Box::pin(self.gather_history(&query)).await;
+            let mut merged = Box::pin(self.gather_history(&query)).await;
 
             if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
                 match clickhouse.query(&query).await {
                     Ok(result) => {
-                        let mut result = result.without_copies_in(&gathered.result);
+                        let mut result = result.without_copies_in(&merged.result);
                         let read_both = |part: Query| self.query_backends(part);
                         let correction =
-                            subtract_copies(&query, &gathered.result, &mut result, &read_both);
+                            subtract_copies(&query, &merged.result, &mut result, &read_both);
                         if timeout(OVERLAP_TIMEOUT, Box::pin(correction))
                             .await
                             .is_err()
@@ -206,9 +206,9 @@ impl HistoryService {
                                 "timed out comparing the history backends: an aggregate may count a retried report twice"
                             );
                         }
-                        gathered.result.merge(result, &query);
+                        merged.result.merge(result, &query);
                         // The node with the original may have missed the first query.
-                        gathered
+                        merged
                             .result
                             .buckets
                             .retain(|bucket| bucket.summary.count > 0);
@@ -217,11 +217,11 @@ impl HistoryService {
                     // The embedded backend must work during an outage.
                     Err(error) => {
                         tracing::debug!(%error, "a history query omits ClickHouse");
-                        gathered.missing.insert(self.cluster.0.nodes.me());
+                        merged.missing.insert(self.cluster.0.nodes.me());
                     },
                 }
             }
-            Ok(gathered)
+            Ok(merged)
         })
     }
 
@@ -259,7 +259,7 @@ impl HistoryService {
     }
 
     async fn gather_history(&self, query: &Query) -> Gathered {
-        let me = self.cluster.0.nodes.me();
+        let node_id = self.cluster.0.nodes.me();
         let map = self.cluster.0.control_plane.map();
         // A gateway-only node has no history, so it does not count as missing.
         let has_history = |node: &NodeId| {
@@ -267,19 +267,19 @@ impl HistoryService {
             entry.is_none_or(|entry| entry.is_member() && entry.profile.roles.shards)
         };
         let peers = self.cluster.peer_ids().into_iter();
-        let local = Some(me).filter(|me| !map.is_removed(*me));
-        let nodes = peers.filter(has_history).chain(local).collect();
+        let local_member = Some(node_id).filter(|node_id| !map.is_removed(*node_id));
+        let nodes = peers.filter(has_history).chain(local_member).collect();
 
         let replies = self.query_nodes(nodes, query);
         let inherited = self.cluster.query_inherited(&map, query, RPC_TIMEOUT);
         let (mut replies, inherited) = join(replies, inherited).await;
 
         let from = self.earliest_time(query);
-        let mut gathered = Gathered::default();
-        gathered.lost.extend(map.lost_histories(from));
+        let mut merged = Gathered::default();
+        merged.lost.extend(map.lost_histories(from));
         // The origins of the histories that no node has read.
-        let mut unread = gathered.lost.clone();
-        unread.extend(&replies.missing);
+        let mut unread_origins = merged.lost.clone();
+        unread_origins.extend(&replies.missing);
 
         for (holder, result) in inherited {
             if let Some(result) = result {
@@ -287,17 +287,20 @@ impl HistoryService {
             } else {
                 replies.missing.push(holder);
                 let origins = map.departures.keys();
-                unread
+                unread_origins
                     .extend(origins.filter(|origin| map.history_holder(**origin) == Some(holder)));
             }
         }
-        gathered.missing.extend(replies.missing);
+        merged.missing.extend(replies.missing);
 
         if self.cluster.0.history.clickhouse().is_some() {
-            self.retain_with_local_data(&mut unread, &map, from).await;
-            gathered.lost.retain(|node| unread.contains(node));
-            let holders = unread.iter().filter_map(|node| map.history_holder(*node));
-            gathered.missing = holders.collect();
+            self.retain_with_local_data(&mut unread_origins, &map, from)
+                .await;
+            merged.lost.retain(|node| unread_origins.contains(node));
+            let holders = unread_origins
+                .iter()
+                .filter_map(|node| map.history_holder(*node));
+            merged.missing = holders.collect();
         }
 
         // All nodes choose the same reader, so that only one of them downloads a file.
@@ -308,23 +311,23 @@ impl HistoryService {
             .find(has_history);
         // Timeline pagination needs the same order on every node.
         for (node, reply) in replies.by_node {
-            gathered.missing.extend(reply.has_backlog.then_some(node));
-            gathered.add(node, *reply.embedded, query);
+            merged.missing.extend(reply.has_backlog.then_some(node));
+            merged.add(node, *reply.embedded, query);
         }
 
         if let Some(reader) = reader {
-            self.add_archives(&mut gathered, reader, unread, query)
+            self.add_archives(&mut merged, reader, unread_origins, query)
                 .await;
         }
-        Box::pin(self.add_restore_gaps(&mut gathered, query)).await;
-        gathered
+        Box::pin(self.add_restore_gaps(&mut merged, query)).await;
+        merged
     }
 
-    async fn add_restore_gaps(&self, gathered: &mut Gathered, query: &Query) {
+    async fn add_restore_gaps(&self, merged: &mut Gathered, query: &Query) {
         let Some(gaps) = self.restore_gaps.get().await else {
             // The result must not look complete.
-            if gathered.missing.is_empty() {
-                gathered.missing.insert(self.cluster.0.nodes.me());
+            if merged.missing.is_empty() {
+                merged.missing.insert(self.cluster.0.nodes.me());
             }
             return;
         };
@@ -342,12 +345,12 @@ impl HistoryService {
         let overlapping = gaps
             .iter()
             .filter(|gap| from < gap.to && to.is_none_or(|to| gap.from < to));
-        gathered.lost.extend(overlapping.map(|gap| gap.node));
+        merged.lost.extend(overlapping.map(|gap| gap.node));
     }
 
     async fn add_archives(
         &self,
-        gathered: &mut Gathered,
+        merged: &mut Gathered,
         reader: NodeId,
         origins: BTreeSet<NodeId>,
         query: &Query,
@@ -364,10 +367,10 @@ impl HistoryService {
 
         for (origin, reply) in origins.into_iter().zip(replies) {
             match reply.into_values().next() {
-                Some(Some(result)) => gathered.add(origin, *result, query),
+                Some(Some(result)) => merged.add(origin, *result, query),
                 Some(None) => {},
                 // A retry can return more data, although the node is lost.
-                None => gathered.missing.extend(gathered.lost.get(&origin)),
+                None => merged.missing.extend(merged.lost.get(&origin)),
             }
         }
     }

@@ -205,14 +205,15 @@ impl AccessControl {
             return Ok(AttachedPolicies::default());
         };
 
-        let cached = || self.attached_policies.get(&id);
+        let get_cached = || self.attached_policies.get(&id);
         if row.is_none() && !self.policies.may_attach() {
             // A change notification may arrive before the catalog update.
-            return Ok(cached().unwrap_or_default());
+            return Ok(get_cached().unwrap_or_default());
         }
-        let fresh = (is_request && row.is_none()).then(|| self.attached_policies.get_fresh(&id));
-        if let Some(attached) = fresh.flatten() {
-            return Ok(attached);
+        let fresh_entry =
+            (is_request && row.is_none()).then(|| self.attached_policies.get_fresh(&id));
+        if let Some(policies) = fresh_entry.flatten() {
+            return Ok(policies);
         }
 
         let row = if row.is_some() {
@@ -222,20 +223,20 @@ impl AccessControl {
             registry.certificate(&id).await
         };
 
-        let attached = match row {
+        let policies = match row {
             Ok(row) => {
                 let row = row.unwrap_or_else(|| Certificate::from_id(id, Status::Active));
                 // Do not cache an empty entry for each of a million connecting devices.
-                if is_request || !row.policies.is_empty() || cached().is_some() {
+                if is_request || !row.policies.is_empty() || get_cached().is_some() {
                     self.attached_policies.insert_if_newer((&row).into(), false)
                 } else {
                     AttachedPolicies::default()
                 }
             },
             // The shard has no owner. Fall back to the entry from an earlier connect.
-            Err(refused) => cached().ok_or(refused)?,
+            Err(error) => get_cached().ok_or(error)?,
         };
-        Ok(attached)
+        Ok(policies)
     }
 
     /// Returns the cached policies for an open connection.

@@ -61,8 +61,8 @@ impl AccessControl {
             None => CLAIM_PREFIX.to_owned(),
         };
         let name = client.as_str();
-        let room = ClientId::MAX_BYTES.checked_sub(prefix.len())?;
-        let name = name.get(..name.floor_char_boundary(room))?;
+        let name_bytes_max = ClientId::MAX_BYTES.checked_sub(prefix.len())?;
+        let name = name.get(..name.floor_char_boundary(name_bytes_max))?;
         let client = ClientId::parse(&format!("{prefix}{name}")).ok()?;
 
         let claimant = Authenticated::app(Credential::Bootstrap(&leaf), client);

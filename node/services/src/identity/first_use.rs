@@ -49,9 +49,9 @@ impl FirstUses {
     pub(crate) fn take(&self, limit: usize) -> Vec<FirstUse> {
         let mut queue = self.0.lock();
         let count = limit.min(queue.waiting.len());
-        let taken: Vec<_> = queue.waiting.drain(..count).collect();
-        queue.bytes -= taken.iter().map(|(leaf, _)| leaf.len()).sum::<usize>();
-        taken
+        let batch: Vec<_> = queue.waiting.drain(..count).collect();
+        queue.bytes -= batch.iter().map(|(leaf, _)| leaf.len()).sum::<usize>();
+        batch
     }
 
     /// Requeues an entry that could not be recorded.

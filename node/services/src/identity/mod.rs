@@ -120,7 +120,7 @@ pub struct AccessControl {
 
 impl AccessControl {
     /// Creates access control from the configuration. No certificate is trusted until
-    /// [`Self::authorities`] is populated.
+    /// [`Self::client_ca_store`] is populated.
     pub fn new(
         settings: IdentitySettings,
         clock: Arc<dyn Clock>,
@@ -158,7 +158,7 @@ impl AccessControl {
     }
 
     /// Returns a handle to the trusted client CAs, through which a reload replaces them.
-    pub fn authorities(&self) -> ClientCaStore {
+    pub fn client_ca_store(&self) -> ClientCaStore {
         self.client_cas.clone()
     }
 

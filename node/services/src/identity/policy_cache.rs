@@ -101,7 +101,7 @@ impl PolicyResolver {
             .map(|name| catalog_policies.policies.get(name).cloned())
             .collect();
         match policies.as_deref() {
-            Some([only]) => only.clone(),
+            Some([single_policy]) => single_policy.clone(),
             _ => Policy::merge(policies.unwrap_or_default()),
         }
     }
@@ -156,8 +156,8 @@ impl PolicyResolver {
 
     /// Returns the effective policy for a certificate with these attachments. A missing policy
     /// allows nothing.
-    pub(super) fn for_attachments(&self, attached: &[Name]) -> Policy {
-        if attached.is_empty() {
+    pub(super) fn for_attachments(&self, policy_names: &[Name]) -> Policy {
+        if policy_names.is_empty() {
             return self.default_device_policy();
         }
 
@@ -168,19 +168,19 @@ impl PolicyResolver {
             }
             catalog_policies.attachable.as_ref()?.get(name).cloned()
         };
-        if let [only] = attached {
-            return lookup(only).unwrap_or_else(Policy::deny_all);
+        if let [single_name] = policy_names {
+            return lookup(single_name).unwrap_or_else(Policy::deny_all);
         }
 
-        let cached = catalog_policies.unions.lock().get(attached).cloned();
+        let cached = catalog_policies.unions.lock().get(policy_names).cloned();
         if let Some(cached) = cached {
             return cached;
         }
 
-        let union = Policy::merge(attached.iter().filter_map(lookup));
+        let union = Policy::merge(policy_names.iter().filter_map(lookup));
         let mut unions = catalog_policies.unions.lock();
         if unions.len() < UNIONS_MAX {
-            unions.insert(attached.into(), union.clone());
+            unions.insert(policy_names.into(), union.clone());
         }
         drop(unions);
         union

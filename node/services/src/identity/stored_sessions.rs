@@ -32,7 +32,7 @@ impl AccessControl {
         };
         let common_name = match (rule.auth_method, rule.shared_names.as_slice()) {
             (AuthMethod::Certificate, _) => client.as_str(),
-            (AuthMethod::SharedCertificate, [only]) => only.as_str(),
+            (AuthMethod::SharedCertificate, [single_name]) => single_name.as_str(),
             (
                 AuthMethod::SharedCertificate
                 | AuthMethod::RegisteredCertificate

@@ -113,7 +113,7 @@ impl Fixture {
             Arc::new(PasswordChecker::default()),
         );
         let trusted = load_certificates(&folder.path().join("ca.pem")).unwrap();
-        access.authorities().replace(&trusted, &[]).unwrap();
+        access.client_ca_store().replace(&trusted, &[]).unwrap();
         Self {
             _folder: folder,
             authority,
@@ -236,7 +236,7 @@ async fn untrusted_ca_is_rejected() {
     let other_ca = CertificateDer::from_pem_slice(other_ca.certificate().as_bytes()).unwrap();
     fixture
         .access
-        .authorities()
+        .client_ca_store()
         .replace(&[other_ca], &[])
         .unwrap();
 

@@ -42,11 +42,16 @@ impl Source<'_> {
             .unwrap_or_default();
         let resolved = policy.unresolved().filter_map(|name| {
             let variable = Variable::parse(name)?;
-            let values = if let Variable::Certificate { field, skip, take } = variable {
+            let values = if let Variable::Certificate {
+                field,
+                skip: offset,
+                take: limit,
+            } = variable
+            {
                 let matching = fields.iter().filter(|(field_name, _)| field_name == field);
                 matching
-                    .skip(skip)
-                    .take(take)
+                    .skip(offset)
+                    .take(limit)
                     .map(|(_, value)| value.clone())
                     .collect()
             } else if variable == Variable::SourceIp {

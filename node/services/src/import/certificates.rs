@@ -490,18 +490,20 @@ fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, source: &
         baseline.set(&local, STATUS);
     }
 
-    let mut granting = baseline.clone();
+    let mut allow_baseline = baseline.clone();
     for name in &source.deny_policies {
-        granting.set(&Fields::new(), &format!("{POLICY} {name}"));
+        allow_baseline.set(&Fields::new(), &format!("{POLICY} {name}"));
     }
-    let only_denies = |name: &str| source.deny_policies.iter().any(|deny| deny == name);
+    let is_deny_policy = |name: &str| source.deny_policies.iter().any(|deny| deny == name);
 
     // A user has detached all policies that allow something, and a new one must not restore access.
     // A baseline that matches neither side reports it as a conflict.
-    if names_in(&local, POLICY).all(|(name, _)| only_denies(name)) && granting.has_any(POLICY) {
+    if names_in(&local, POLICY).all(|(name, _)| is_deny_policy(name))
+        && allow_baseline.has_any(POLICY)
+    {
         for name in source.policies.keys() {
             let field = format!("{POLICY} {name}");
-            if !only_denies(name) && !baseline.matches(&remote, &field) {
+            if !is_deny_policy(name) && !baseline.matches(&remote, &field) {
                 baseline.set(
                     &Fields::from([(field.clone(), "withheld".to_owned())]),
                     &field,

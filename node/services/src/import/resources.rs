@@ -44,7 +44,7 @@ impl Importer<'_> {
         &self,
         key: &Key,
         spec: &str,
-        requires: &[Key],
+        dependencies: &[Key],
     ) -> ItemResult {
         let (kind, name) = parse_key(key)?;
         self.require(kind, access::Verb::Read)?;
@@ -72,7 +72,7 @@ impl Importer<'_> {
             let mut change = self.change(kind, &name, verb);
             change.conditions.matches =
                 current.map(|current| RevisionMatch::OneOf(vec![current.revision]));
-            result = Box::pin(self.apply(change, requires)).await?.or(result);
+            result = Box::pin(self.apply(change, dependencies)).await?.or(result);
         }
 
         if let Some(result) = &result {
@@ -244,7 +244,7 @@ impl Importer<'_> {
     }
 
     /// Commits a change, or evaluates it in a dry run. Returns the resulting resource.
-    async fn apply(&self, change: Change, requires: &[Key]) -> ItemResult<Option<Resource>> {
+    async fn apply(&self, change: Change, dependencies: &[Key]) -> ItemResult<Option<Resource>> {
         let services = self.services;
         let grant_check =
             Grantor::new(services, &self.caller.permissions).check(Grant::Change(&change));
@@ -273,7 +273,7 @@ impl Importer<'_> {
 
         let now = services.clock.wall();
         let mut catalog = services.catalog.read(Catalog::clone);
-        for key in requires {
+        for key in dependencies {
             let (kind, name) = parse_key(key)?;
             let spec = if kind == Kind::Policy {
                 r#"{"Version":"2012-10-17","Statement":[]}"#

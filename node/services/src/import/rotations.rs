@@ -130,7 +130,7 @@ impl Importer<'_> {
                 report
                     .warnings
                     .push(format!("it gets access, although {cause}"));
-                baseline.waive(cause);
+                baseline.ignore_withdrawals_of(cause);
             } else if !baseline.has_waived(&cause) {
                 let effect = rotation.gain.withhold(baseline, &mut report.fields);
                 report.problems.push(format!(

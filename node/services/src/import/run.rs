@@ -37,7 +37,7 @@ pub(super) enum ItemError {
 impl From<ServiceError> for ItemError {
     fn from(error: ServiceError) -> Self {
         if error.kind == Kind::Quarantined {
-            Self::Failed(Failure::Skipped(error.kind.advice().to_owned()))
+            Self::Failed(Failure::Skipped(error.kind.recovery_hint().to_owned()))
         } else if error.kind.status().is_server_error() || error.kind == Kind::TooManyRequests {
             Self::Retry(error)
         } else {
@@ -127,9 +127,13 @@ impl<'a> Importer<'a> {
     ) -> BoxFuture<'b, ItemResult> {
         let key = &item.key;
         match (&item.action, key.kind.as_str()) {
-            (Action::Resource { spec, requires }, _) => {
-                Box::pin(self.copy_resource(key, spec, requires))
-            },
+            (
+                Action::Resource {
+                    spec,
+                    requires: dependencies,
+                },
+                _,
+            ) => Box::pin(self.copy_resource(key, spec, dependencies)),
             (Action::Thing(thing), THING) => Box::pin(self.copy_thing(key, thing)),
             (
                 Action::Shadow {
@@ -239,16 +243,16 @@ impl<'a> Importer<'a> {
         &self,
         loaded: &mut LoadedBaseline,
         local: Option<&Fields>,
-        wanted: &Fields,
+        remote: &Fields,
     ) -> ItemResult<()> {
         if self.overwrites(&loaded.key) {
             loaded.baseline.overwrite(&self.run.source, local);
             return Ok(());
         }
-        let claimed = loaded
+        let result = loaded
             .baseline
-            .claim(&self.run.source, wanted, local.is_some());
-        claimed.map_err(ItemError::Failed)
+            .claim(&self.run.source, remote, local.is_some());
+        result.map_err(ItemError::Failed)
     }
 
     pub(super) fn overwrites(&self, key: &Key) -> bool {
@@ -345,10 +349,10 @@ impl<'a> Importer<'a> {
 pub(super) fn merge(
     loaded: &mut LoadedBaseline,
     local: Option<&Fields>,
-    wanted: &Fields,
+    remote: &Fields,
 ) -> Report {
     let empty = Fields::new();
-    let merged = loaded.baseline.merge(local.unwrap_or(&empty), wanted);
+    let merged = loaded.baseline.merge(local.unwrap_or(&empty), remote);
     let kind = &loaded.key.kind;
     let mut report = Report {
         has_changed: local != Some(&merged.fields),

@@ -45,10 +45,10 @@ struct Snapshot {
 impl Snapshot {
     /// Compares the last writes to a section. Returns `Equal` if a side has no timestamp.
     fn compare_time(&self, other: &Self, section: &str) -> Ordering {
-        let time = |side: &Self| side.metadata.get(section).and_then(newest_timestamp);
-        time(self)
-            .zip(time(other))
-            .map_or(Ordering::Equal, |(own, other)| own.cmp(&other))
+        let section_time = |side: &Self| side.metadata.get(section).and_then(newest_timestamp);
+        section_time(self)
+            .zip(section_time(other))
+            .map_or(Ordering::Equal, |(self_time, other)| self_time.cmp(&other))
     }
 }
 
@@ -69,7 +69,7 @@ impl Importer<'_> {
         thing_type: Option<&str>,
     ) -> ItemResult {
         let target = Target::parse(key)?;
-        let wanted = self.snapshot(document.as_bytes())?;
+        let remote = self.snapshot(document.as_bytes())?;
         let mut loaded = self.load(key).await?;
         let body = self.request(&target, Verb::Get, Bytes::new()).await?;
         let current = body
@@ -79,16 +79,16 @@ impl Importer<'_> {
             .unwrap_or_default();
         let local = body.is_some().then_some(&current.sections);
 
-        self.claim(&mut loaded, local, &wanted.sections)?;
-        let is_newer = wanted.shadow.version() > current.shadow.version();
+        self.claim(&mut loaded, local, &remote.sections)?;
+        let is_newer = remote.shadow.version() > current.shadow.version();
         if !self.overwrites(key) {
-            Box::pin(self.prefer_later_sections(&target, &mut loaded, &current, &wanted)).await?;
+            Box::pin(self.prefer_later_sections(&target, &mut loaded, &current, &remote)).await?;
         }
-        let mut report = merge(&mut loaded, local, &wanted.sections);
+        let mut report = merge(&mut loaded, local, &remote.sections);
         let sections = std::mem::take(&mut report.fields);
 
         if report.has_changed || is_newer {
-            let payload = encode(&sections, &current, &wanted);
+            let payload = encode(&sections, &current, &remote);
             if self.run.dry_run {
                 let next = self.snapshot(payload.as_bytes())?;
                 let mut record = DeviceRecord::new(Kind::Device, self.services.clock.wall());
@@ -111,25 +111,25 @@ impl Importer<'_> {
         target: &Target,
         loaded: &mut LoadedBaseline,
         current: &Snapshot,
-        wanted: &Snapshot,
+        remote: &Snapshot,
     ) -> ItemResult<()> {
-        if !loaded.is_stored() && wanted.compare_time(current, "desired").is_gt() {
+        if !loaded.is_stored() && remote.compare_time(current, "desired").is_gt() {
             loaded.baseline.set(&current.sections, "desired");
         }
         let baseline = &mut loaded.baseline;
-        if baseline.matches(&wanted.sections, "reported") {
+        if baseline.matches(&remote.sections, "reported") {
             return Ok(());
         }
 
         // Deleting a field also makes the source look older, so that alone proves no later report.
-        let order = wanted.compare_time(current, "reported");
+        let order = remote.compare_time(current, "reported");
         if order.is_gt() {
             baseline.set(&current.sections, "reported");
         } else if order.is_lt()
             && (!baseline.matches(&current.sections, "reported")
                 || self.has_connected(target.thing.as_str()).await?)
         {
-            baseline.set(&wanted.sections, "reported");
+            baseline.set(&remote.sections, "reported");
         }
         Ok(())
     }
@@ -238,12 +238,12 @@ impl Importer<'_> {
 }
 
 /// Builds the document to store. Each section keeps the timestamps of the side that it comes from.
-fn encode(sections: &Fields, current: &Snapshot, wanted: &Snapshot) -> String {
+fn encode(sections: &Fields, current: &Snapshot, remote: &Snapshot) -> String {
     let mut state = Vec::new();
     let mut metadata = Map::new();
     for (name, text) in sections {
-        let origin = if wanted.sections.get(name) == Some(text) {
-            wanted
+        let origin = if remote.sections.get(name) == Some(text) {
+            remote
         } else {
             current
         };
@@ -257,7 +257,7 @@ fn encode(sections: &Fields, current: &Snapshot, wanted: &Snapshot) -> String {
         r#"{{"state":{{{}}},"metadata":{},"version":{},"replaces":{}}}"#,
         state.join(","),
         Value::Object(metadata),
-        wanted.shadow.version(),
+        remote.shadow.version(),
         current.shadow.version(),
     )
 }

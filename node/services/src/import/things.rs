@@ -20,8 +20,8 @@ impl Importer<'_> {
     pub(super) async fn copy_thing(&self, key: &Key, thing: &Thing) -> ItemResult {
         let id = DeviceId::parse(&key.name).map_err(invalid)?;
         let patch = json!({"type": thing.type_name, "attributes": thing.attributes, "groups": thing.groups});
-        let wanted = Attributes::default().patched(&patch.to_string().into());
-        let wanted = fields(&wanted.map_err(invalid)?);
+        let remote = Attributes::default().patched(&patch.to_string().into());
+        let remote = fields(&remote.map_err(invalid)?);
 
         let devices = self.services.devices.without_events();
         let mut loaded = self.load(key).await?;
@@ -35,8 +35,8 @@ impl Importer<'_> {
         let local = fields(&before);
         let local = (is_listed || !local.is_empty()).then_some(local);
 
-        self.claim(&mut loaded, local.as_ref(), &wanted)?;
-        let mut report = merge(&mut loaded, local.as_ref(), &wanted);
+        self.claim(&mut loaded, local.as_ref(), &remote)?;
+        let mut report = merge(&mut loaded, local.as_ref(), &remote);
         if loaded.baseline.is_shared() {
             report.problems.push("another source has a thing with this name, and Umbel treats both as one device: rename one if they are two".to_owned());
         }
@@ -44,11 +44,11 @@ impl Importer<'_> {
         let patch = patch_to(&before, &report.fields).into();
         let after = before.patched(&patch).map_err(invalid)?;
         // The thing got its type before the source deprecated that type.
-        let typed = Attributes {
+        let before_with_type = Attributes {
             device_type: after.device_type.clone(),
             ..before
         };
-        validate_attributes(self.services, &typed, &after)?;
+        validate_attributes(self.services, &before_with_type, &after)?;
         if self.run.dry_run {
             return Ok(report);
         }

@@ -99,7 +99,8 @@ impl ProvisioningService {
     ) -> Result<Value, ProvisioningError> {
         let (id, issued) = self.issuer.issue_pending(csr).await?;
         let cipher = self.issuer.signers.cipher();
-        let token = cipher.and_then(|cipher| token::make(&cipher, id, self.issuer.signers.now()));
+        let token =
+            cipher.and_then(|cipher| token::issue_token(&cipher, id, self.issuer.signers.now()));
         let token = token.ok_or_else(|| {
             ProvisioningError::new(
                 500,
@@ -187,7 +188,8 @@ impl ProvisioningService {
         let is_unused = router.device(device).await?.is_some_and(|view| {
             let attributes = &view.record.attributes;
             view.record.listed
-                && attributes.unattached_use == Some(UnattachedUse::by(&requester.principal))
+                && attributes.unattached_use
+                    == Some(UnattachedUse::from_certificate_id(&requester.principal))
                 && !attributes.free.contains_key(ENROLLMENT_ATTRIBUTE)
         });
         Ok(is_unused && router.certificates_of(device).await?.is_empty())
@@ -204,12 +206,15 @@ impl ProvisioningService {
             return Ok(None);
         };
 
-        let replaces = self.issuer.predecessor_by_id(id, &device).await?;
+        let predecessor = self.issuer.predecessor_by_id(id, &device).await?;
         // A policy can allow the ID of any device, but only an attachment proves to be that device.
         let record = self.issuer.router.certificate(&id).await?;
         let is_proven =
             record.is_none_or(|record| !record.is_aws_style() || record.is_attached_to(&device));
-        Ok(is_proven.then_some(Renewal { device, replaces }))
+        Ok(is_proven.then_some(Renewal {
+            device,
+            predecessor,
+        }))
     }
 
     /// Resolves an ownership token to its certificate.

@@ -146,7 +146,7 @@ pub async fn enrol(
                     site: next.site,
                     ca: ca_name.clone(),
                     validity: permitted_validity(services, credential, *validity)?,
-                    replaces: prior.certificate,
+                    predecessor: prior.certificate,
                     method,
                 });
                 Either::Left(signing.await?)

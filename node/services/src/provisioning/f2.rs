@@ -177,7 +177,7 @@ impl F2Issuer {
         let expires_at =
             Timestamp::from_millis(u64::try_from(not_after).unwrap_or_default() * 1000);
 
-        let mut trusted_cas = self.issuer.authorities();
+        let mut trusted_cas = self.issuer.ca_certificates();
         let is_known = trusted_cas.contains(&issuer)
             || self
                 .issuer

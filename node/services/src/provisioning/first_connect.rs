@@ -242,7 +242,7 @@ impl ProvisioningService {
         Ok(latest.map(|latest| Renewal {
             device: device.clone(),
             // An older certificate that appears late does not replace a newer one.
-            replaces: Some(latest).filter(|latest| latest.not_before <= next.not_before),
+            predecessor: Some(latest).filter(|latest| latest.not_before <= next.not_before),
         }))
     }
 

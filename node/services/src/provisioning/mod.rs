@@ -62,7 +62,7 @@ pub struct ProvisioningHandle(Weak<ProvisioningService>);
 struct Renewal {
     device: DeviceId,
     /// The certificate to retire after the first use of the new one.
-    replaces: Option<Certificate>,
+    predecessor: Option<Certificate>,
 }
 
 impl ProvisioningService {
@@ -110,7 +110,7 @@ impl ProvisioningService {
             ensure_template_policies(&self.services, resolved, inline, author.as_str()).await?;
 
         let (renewing_device, old) = renewal
-            .map(|renewal| (renewal.device, renewal.replaces))
+            .map(|renewal| (renewal.device, renewal.predecessor))
             .unzip();
         let mut is_aws_style = true;
         if let Some(old) = old.flatten().filter(|old| old.id != certificate.id) {

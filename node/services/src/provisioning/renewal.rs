@@ -72,7 +72,7 @@ pub(super) async fn find_prior_enrolment(
     }
 
     // This excludes a certificate that has been revoked since.
-    let certificate = issuer.given(device, csr).await?;
+    let certificate = issuer.existing_certificate(device, csr).await?;
     Ok(PriorEnrolment {
         is_repeat: certificate.is_some(),
         certificate,

@@ -11,7 +11,11 @@ const TOKEN_TTL: Duration = Duration::from_hours(1);
 /// Keeps other ciphertexts from being accepted as tokens.
 const ENCRYPTION_CONTEXT: &str = "provisioning/token";
 
-pub(super) fn make(cipher: &SecretCipher, id: CertificateId, now: Timestamp) -> Option<String> {
+pub(super) fn issue_token(
+    cipher: &SecretCipher,
+    id: CertificateId,
+    now: Timestamp,
+) -> Option<String> {
     let expires_at = (now + TOKEN_TTL).millis();
     cipher.encrypt(ENCRYPTION_CONTEXT, &format!("{id} {expires_at}"))
 }
@@ -37,7 +41,7 @@ mod tests {
             CertificateId::new([7; 32]),
             Timestamp::from_millis(1_000_000),
         );
-        let token = make(&sealer(1), id, now).unwrap();
+        let token = issue_token(&sealer(1), id, now).unwrap();
         assert!(token.len() <= 512, "the buffers of small clients");
         assert_eq!(open(&sealer(1), &token, now), Some(id));
         assert_eq!(open(&sealer(1), &token, now + TOKEN_TTL), None);

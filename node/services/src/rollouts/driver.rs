@@ -113,11 +113,11 @@ impl Driver {
         driver_states: &mut BTreeMap<u64, DriverState>,
     ) -> Result<bool, Refused> {
         let executions = self.router.executions()?;
-        let driven = rollouts
+        let active_rollouts = rollouts
             .iter()
             .filter(|rollout| is_driven(rollout) && executions.is_driver());
-        let driven: Vec<&Rollout> = driven.map(AsRef::as_ref).collect();
-        let retained = driven.iter().map(|rollout| {
+        let active_rollouts: Vec<&Rollout> = active_rollouts.map(AsRef::as_ref).collect();
+        let retained = active_rollouts.iter().map(|rollout| {
             (
                 rollout.id(),
                 driver_states.remove(&rollout.id()).unwrap_or_default(),
@@ -128,7 +128,7 @@ impl Driver {
         // Both are in the order of ids.
         let mut driver_states = driver_states.values_mut();
         let mut has_released = false;
-        for batch in driven.chunks(PROGRESS_BATCH_SIZE) {
+        for batch in active_rollouts.chunks(PROGRESS_BATCH_SIZE) {
             let progress = executions.progress(batch).await?;
             let mut steps = Vec::new();
             for ((rollout, progress), state) in batch.iter().zip(&progress).zip(&mut driver_states)
@@ -199,7 +199,7 @@ impl Driver {
         rollout: &Rollout,
         progress: &RolloutProgress,
         state: &mut DriverState,
-        wanted: u64,
+        requested_count: u64,
     ) -> bool {
         let counts = progress.observed.counts;
         let shards = &progress.shards;
@@ -210,18 +210,24 @@ impl Driver {
         } else {
             0
         };
-        let wanted =
-            u32::try_from(wanted.min(RELEASES_MAX.saturating_sub(backlog))).unwrap_or_default();
+        let requested_count =
+            u32::try_from(requested_count.min(RELEASES_MAX.saturating_sub(backlog)))
+                .unwrap_or_default();
 
-        let shortfall = state.canaries.shortfall(rollout, shards).min(wanted);
+        let shortfall = state
+            .canaries
+            .shortfall(rollout, shards)
+            .min(requested_count);
         let count = match rollout.definition.rate {
             Some(rate) => {
                 shortfall
-                    + state
-                        .bucket
-                        .take(wanted - shortfall, rate.at(&counts), self.clock.tick())
+                    + state.bucket.take(
+                        requested_count - shortfall,
+                        rate.at(&counts),
+                        self.clock.tick(),
+                    )
             },
-            None => wanted,
+            None => requested_count,
         };
 
         let quotas = state.canaries.quotas(rollout, shards, count);

@@ -60,7 +60,7 @@ pub(super) async fn check(
             .map(|error| format!("the webhook failed: {error}"));
     }
 
-    Some(gate.conclude(rollout, block_reason.as_deref()))
+    Some(gate.pause_or_advance(rollout, block_reason.as_deref()))
 }
 
 async fn count(router: &FleetRouter, query: &Query, presences: Vec<Presence>) -> Option<u64> {

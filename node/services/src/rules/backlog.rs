@@ -36,7 +36,7 @@ pub(super) struct Ticket {
     publisher: Option<ClientId>,
     bytes: usize,
     previous: Option<CancellationToken>,
-    done: CancellationToken,
+    completion: CancellationToken,
 }
 
 impl Backlog {
@@ -76,14 +76,14 @@ impl Backlog {
 
         queue.bytes += bytes;
         self.bytes.fetch_add(bytes, Ordering::Release);
-        let done = CancellationToken::new();
-        let previous = queue.tail.replace(done.clone());
+        let completion = CancellationToken::new();
+        let previous = queue.tail.replace(completion.clone());
         Some(Ticket {
             backlog: Arc::clone(self),
             publisher,
             bytes,
             previous,
-            done,
+            completion,
         })
     }
 }
@@ -107,7 +107,7 @@ impl Drop for Ticket {
         }
         self.backlog.bytes.fetch_sub(self.bytes, Ordering::Release);
         drop(queues);
-        self.done.cancel();
+        self.completion.cancel();
     }
 }
 

@@ -82,7 +82,7 @@ struct RuleSet {
 }
 
 pub struct RuleEngine {
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
     rules: ArcSwap<RuleSet>,
     downlink_topics: ArcSwap<DownlinkTopics>,
     /// Caches that all nodes run 0.4, which is permanent.
@@ -120,7 +120,7 @@ impl RuleSet {
             return VecDeque::new();
         }
         if let Some((name, rest)) = parse_basic_ingest(topic) {
-            let accepts = |rule: &Rule| {
+            let matches_topic = |rule: &Rule| {
                 !rule.is_disabled
                     && (rest.is_empty()
                         || rule
@@ -131,7 +131,7 @@ impl RuleSet {
             return self
                 .by_name
                 .get(name)
-                .filter(|active| accepts(&active.rule))
+                .filter(|active_rule| matches_topic(&active_rule.rule))
                 .into_iter()
                 .cloned()
                 .collect();
@@ -139,8 +139,8 @@ impl RuleSet {
 
         let mut matches = VecDeque::new();
         self.by_topic.for_each_match(topic, |entry| {
-            if let Match::Direct(_, active) = entry {
-                matches.push_back(Arc::clone(active));
+            if let Match::Direct(_, active_rule) = entry {
+                matches.push_back(Arc::clone(active_rule));
             }
         });
         matches
@@ -150,8 +150,8 @@ impl RuleSet {
 impl RuleEngine {
     pub fn new(broker: &Arc<Broker>, sinks: &Arc<Sinks>) -> Arc<Self> {
         let threads = available_parallelism().map_or(1, |cores| cores.get() / 2);
-        Arc::new_cyclic(|this| Self {
-            this: Weak::clone(this),
+        Arc::new_cyclic(|weak_self| Self {
+            weak_self: Weak::clone(weak_self),
             rules: ArcSwap::from_pointee(RuleSet::empty(Resources::default())),
             downlink_topics: ArcSwap::default(),
             is_upgraded: AtomicBool::new(false),

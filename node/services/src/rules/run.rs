@@ -186,7 +186,7 @@ impl<'a> Run<'a> {
             engine
                 .backlog
                 .enqueue(self.state.publisher.subject.clone(), bytes, uses_reserve);
-        let Some((ticket, engine)) = ticket.zip(engine.this.upgrade()) else {
+        let Some((ticket, engine)) = ticket.zip(engine.weak_self.upgrade()) else {
             let error = "too many messages wait for costly rules on this node".to_owned();
             return self.shed(engine, &failure("Overload", "", error));
         };
@@ -264,9 +264,12 @@ impl<'a> Run<'a> {
 
         let mut pending = std::mem::take(&mut self.state.pending);
         let run = self.into_owned(engine);
-        let failed = engine.this.upgrade().map_or(Settled::FAILED, |engine| {
-            Settled::unavailable(move || Box::pin(settle_all(run.start(&engine))))
-        });
+        let failed = engine
+            .weak_self
+            .upgrade()
+            .map_or(Settled::FAILED, |engine| {
+                Settled::unavailable(move || Box::pin(settle_all(run.start(&engine))))
+            });
         pending.push(Box::pin(ready(failed)));
         pending
     }

@@ -38,7 +38,7 @@ impl RuleEngine {
         let Some(device) = target_device(&message.topic) else {
             return self.publish(message, publisher, provenance);
         };
-        let engine = self.this.upgrade().ok_or(STOPPING)?;
+        let engine = self.weak_self.upgrade().ok_or(STOPPING)?;
         let topic = message.topic.clone();
         let ticket = self
             .shadow_writes

@@ -182,7 +182,7 @@ impl SiteService {
     }
 
     /// In the cloud: deletes the site's current and retired CAs, which invalidates their certificates.
-    pub(super) async fn distrust(&self, site: &str) -> Result<(), LinkError> {
+    pub(super) async fn delete_site_cas(&self, site: &str) -> Result<(), LinkError> {
         for (name, _) in self.retired(site) {
             self.delete_ca(&name).await?;
         }

@@ -117,9 +117,9 @@ impl SiteService {
     ) -> Result<CommandProgress, LinkError> {
         let executions = self.certificates.router.executions()?;
         let mut after = None;
-        let mut is_open = false;
+        let mut has_open_commands = false;
         let mut has_progressed = false;
-        let mut listed = BTreeSet::new();
+        let mut listed_keys = BTreeSet::new();
 
         loop {
             let requested_at = self.now();
@@ -132,9 +132,9 @@ impl SiteService {
             };
             let Some(last) = page.last() else {
                 if previous == CommandProgress::Unknown {
-                    Box::pin(cancel_unlisted(&executions, &listed)).await?;
+                    Box::pin(cancel_unlisted(&executions, &listed_keys)).await?;
                 }
-                return Ok(match (is_open, has_progressed) {
+                return Ok(match (has_open_commands, has_progressed) {
                     (false, _) => CommandProgress::Finished,
                     (true, false) => CommandProgress::Waiting,
                     (true, true) => CommandProgress::Moving,
@@ -142,14 +142,15 @@ impl SiteService {
             };
 
             after = Some(last.key.device.clone());
-            listed.extend(page.iter().map(SiteCommand::local_key));
+            listed_keys.extend(page.iter().map(SiteCommand::local_key));
             let by_device = page.chunk_by(|command, next| command.key.device == next.key.device);
-            let runs =
+            let device_tasks =
                 by_device.map(|commands| self.run_in_order(&executions, commands, requested_at));
-            let reports = try_join_all(runs.collect::<Vec<_>>()).await?;
+            let reports = try_join_all(device_tasks.collect::<Vec<_>>()).await?;
             let reports: Vec<_> = reports.into_iter().flatten().collect();
 
-            is_open |= reports.len() < page.len() || reports.iter().any(SiteReport::is_open);
+            has_open_commands |=
+                reports.len() < page.len() || reports.iter().any(SiteReport::is_open);
             has_progressed |= !reports.is_empty();
             send_reports(dialer, reports).await?;
         }
@@ -252,11 +253,11 @@ pub(super) async fn send_reports(
 ) -> Result<(), LinkError> {
     while !reports.is_empty() {
         let mut bytes = 0;
-        let fitting = reports.iter().take_while(|report| {
+        let batch = reports.iter().take_while(|report| {
             bytes += report.estimated_bytes();
             bytes <= BATCH_BYTES as usize
         });
-        let count = fitting.count().max(1);
+        let count = batch.count().max(1);
         let request = SiteRequest::Report(reports.drain(..count).collect());
         if dialer.call(&request).await? != CloudResponse::Reported {
             return Err(unexpected_response());

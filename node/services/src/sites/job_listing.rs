@@ -163,10 +163,12 @@ impl SiteService {
             .artifacts
             .retain(|name| catalog.get(Kind::Artifact, name).is_none());
         if !mirrors.rollouts.is_empty() {
-            let needed: BTreeSet<Name> = mirrored_rollouts(&catalog, self.now())
+            let active_mirrors: BTreeSet<Name> = mirrored_rollouts(&catalog, self.now())
                 .map(|rollout| rollout.mirror_name())
                 .collect();
-            mirrors.rollouts.retain(|name| !needed.contains(name));
+            mirrors
+                .rollouts
+                .retain(|name| !active_mirrors.contains(name));
         }
         Ok(CloudResponse::Obsolete(mirrors))
     }

@@ -92,26 +92,27 @@ impl SiteService {
         downloader: &mut Downloader,
     ) -> Result<(), Obstacle> {
         let catalog = &self.certificates.catalog;
-        let wanted = Artifact::from_spec(&members(spec).unwrap_or_default()).map_err(|error| {
-            Obstacle::Permanent(format!(
-                "the site cannot read the artifact `{name}`: {}",
-                error.detail
-            ))
-        })?;
+        let cloud_artifact =
+            Artifact::from_spec(&members(spec).unwrap_or_default()).map_err(|error| {
+                Obstacle::Permanent(format!(
+                    "the site cannot read the artifact `{name}`: {}",
+                    error.detail
+                ))
+            })?;
         let existing = catalog.read(|catalog| catalog.artifact(name));
         let is_local = existing.is_some() && !self.mirrors().artifacts.contains(name);
 
-        if existing.is_some_and(|existing| !existing.is_same_image(&wanted)) {
+        if existing.is_some_and(|existing| !existing.is_same_image(&cloud_artifact)) {
             if is_local {
                 return Err(Obstacle::Permanent(format!(
                     "the site has a different artifact `{name}`: delete it there, or use another name"
                 )));
             }
             // The cloud has reused the name.
-            let deleted = catalog
+            let delete_result = catalog
                 .change(cloud_change(Kind::Artifact, name, Verb::Delete))
                 .await;
-            deleted.map_err(|error| {
+            delete_result.map_err(|error| {
                 Obstacle::Temporary(format!(
                     "the site cannot replace its earlier artifact `{name}`: {error}"
                 ))
@@ -119,7 +120,7 @@ impl SiteService {
         }
 
         downloader
-            .require(&self.certificates.cluster, dialer, name, &wanted)
+            .require(&self.certificates.cluster, dialer, name, &cloud_artifact)
             .await?;
         if !is_local {
             self.put_mirror(Kind::Artifact, name, spec.to_owned())

@@ -45,13 +45,13 @@ impl SiteService {
                 ledger.listed.clear();
             }
         }
-        let local = Box::pin(self.local_revisions()).await?;
-        let mut requests = ledger.plan(&local, Instant::now());
+        let local_revisions = Box::pin(self.local_revisions()).await?;
+        let mut requests = ledger.plan(&local_revisions, Instant::now());
         let is_full_pass = ledger.listed.is_empty();
 
         let mut progress = CommandProgress::Finished;
         let mut has_blocked_jobs = false;
-        let mut obstacles = BTreeMap::new();
+        let mut blockers = BTreeMap::new();
         while let Some(request) = requests.pop() {
             let page = match request_page(dialer, &request).await {
                 // A cloud of release 0.3 rejects this call. After any other failure, the jobs stay pending there.
@@ -61,8 +61,7 @@ impl SiteService {
                 },
                 result => result?,
             };
-            let reports =
-                Box::pin(self.run_page(dialer, downloader, &page, &mut obstacles)).await?;
+            let reports = Box::pin(self.run_page(dialer, downloader, &page, &mut blockers)).await?;
             if !reports.is_empty() {
                 progress = CommandProgress::Moving;
             }
@@ -74,7 +73,7 @@ impl SiteService {
                     mirror: job.mirror,
                     device: job.key.device,
                 };
-                let revision = local.get(&id).copied();
+                let revision = local_revisions.get(&id).copied();
                 ledger.listed.insert(id, revision);
             }
             if page.next.is_some() {
@@ -94,7 +93,7 @@ impl SiteService {
             progress = progress.max(CommandProgress::Waiting);
         }
         // A download for jobs that have already started continues only in full passes.
-        if obstacles.values().all(Option::is_none) {
+        if blockers.values().all(Option::is_none) {
             *saved_ledger = ledger;
         }
         Ok(progress)
@@ -147,30 +146,30 @@ impl SiteService {
         dialer: &Arc<Dialer>,
         downloader: &mut Downloader,
         page: &JobPage,
-        obstacles: &mut BTreeMap<Name, Option<Obstacle>>,
+        blockers: &mut BTreeMap<Name, Option<Obstacle>>,
     ) -> Result<Vec<SiteReport>, LinkError> {
         for source in &page.sources {
-            if self.supports_jobs() && !obstacles.contains_key(&source.mirror) {
+            if self.supports_jobs() && !blockers.contains_key(&source.mirror) {
                 let result = Box::pin(self.prepare_mirror(source, dialer, downloader)).await;
-                obstacles.insert(source.mirror.clone(), result.err());
+                blockers.insert(source.mirror.clone(), result.err());
             }
         }
 
-        let mut runs = Vec::new();
+        let mut device_tasks = Vec::new();
         for jobs in page
             .jobs
             .chunk_by(|job, next| job.key.device == next.key.device)
         {
-            runs.push(self.run_device_jobs(dialer.site(), jobs, obstacles));
+            device_tasks.push(self.run_device_jobs(dialer.site(), jobs, blockers));
         }
-        Ok(try_join_all(runs).await?.concat())
+        Ok(try_join_all(device_tasks).await?.concat())
     }
 
     async fn run_device_jobs(
         &self,
         site: &str,
         jobs: &[SiteJob],
-        obstacles: &BTreeMap<Name, Option<Obstacle>>,
+        blockers: &BTreeMap<Name, Option<Obstacle>>,
     ) -> Result<Vec<SiteReport>, LinkError> {
         let mut reports = Vec::new();
         for job in jobs {
@@ -178,16 +177,16 @@ impl SiteService {
                 reports.extend(
                     self.run_job(
                         job.clone(),
-                        obstacles.get(&job.mirror).and_then(Option::as_ref),
+                        blockers.get(&job.mirror).and_then(Option::as_ref),
                     )
                     .await?,
                 );
             } else {
-                let mut waiting = job.clone();
-                waiting.obstacle = Some(format!(
+                let mut waiting_job = job.clone();
+                waiting_job.obstacle = Some(format!(
                     "waiting for all nodes of the site `{site}` to run release 0.4"
                 ));
-                reports.extend(waiting.report(None));
+                reports.extend(waiting_job.report(None));
             }
         }
         Ok(reports)
@@ -196,11 +195,11 @@ impl SiteService {
     async fn run_job(
         &self,
         mut job: SiteJob,
-        obstacle: Option<&Obstacle>,
+        blocker: Option<&Obstacle>,
     ) -> Result<Option<SiteReport>, LinkError> {
         let executions = self.certificates.router.executions()?;
-        let is_failed = job.may_start() && matches!(obstacle, Some(Obstacle::Permanent(_)));
-        if let Some(Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) = obstacle {
+        let is_failed = job.may_start() && matches!(blocker, Some(Obstacle::Permanent(_)));
+        if let Some(Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) = blocker {
             job.obstacle = Some(reason.clone());
         }
 
@@ -215,7 +214,7 @@ impl SiteService {
                     ));
                 },
                 None if job.may_start() => tokio::time::sleep(START_RETRY_DELAY).await,
-                local => return Ok(job.report(local)),
+                execution => return Ok(job.report(execution)),
             }
         }
         Ok(Some(job.report_status(

@@ -250,7 +250,7 @@ impl SiteService {
             .ok_or_else(|| LinkError::NotLinked(site.to_owned()))?
             == SyncSide::Cloud
         {
-            self.distrust(site).await?;
+            self.delete_site_cas(site).await?;
         }
         self.wait_for_link(site, |link| link.is_none())
             .await
@@ -312,7 +312,7 @@ impl SiteService {
     }
 
     /// In the cloud: authenticates a site by its secret and handles its request.
-    pub fn answer<'a>(
+    pub fn handle_site_request<'a>(
         &'a self,
         site: &'a str,
         secret: &'a str,

@@ -53,7 +53,7 @@ impl SiteService {
     async fn clean_up_link(&self, linked_site: &LinkedSite) -> Result<(), LinkError> {
         let store = self.site_store()?;
         if linked_site.end == SyncSide::Cloud {
-            self.distrust(&linked_site.site).await?;
+            self.delete_site_cas(&linked_site.site).await?;
         }
         self.forget_deletions(&linked_site.site).await?;
         if store.run_scan(linked_site, &Task::Forget).await? {

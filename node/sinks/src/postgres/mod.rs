@@ -197,8 +197,8 @@ impl Database {
                     return Err(format!("Postgres did not accept the rows: {reason}"));
                 },
                 Err(_) => {
-                    let (earlier, later) = part.split_at_mut(part.len() / 2);
-                    parts.extend([later, earlier]);
+                    let (first_half, second_half) = part.split_at_mut(part.len() / 2);
+                    parts.extend([second_half, first_half]);
                     continue;
                 },
             };

@@ -148,8 +148,9 @@ impl Spools {
             SpoolId::Waiting => Some(&mut self.waiting),
             SpoolId::Dead => Some(&mut self.dead_letters),
             SpoolId::Deferred(_) => {
-                let mut all = self.deferred.spools.values_mut();
-                all.find(|deferred| deferred.id == id)
+                let mut deferred_spools = self.deferred.spools.values_mut();
+                deferred_spools
+                    .find(|deferred| deferred.id == id)
                     .map(|deferred| &mut deferred.spool)
             },
         }
@@ -199,26 +200,26 @@ impl Queue {
         frames: Vec<u8>,
         mode: Defer,
     ) -> Result<bool, String> {
-        let appended = self.with_spools(move |queue, spools, room| {
+        let appended = self.with_spools(move |queue, spools, headroom| {
             let limits = *queue.limits.lock();
             let deferred = &mut spools.deferred;
             let total_bytes = deferred.bytes();
-            let may_grow = room == DiskHeadroom::Plenty
-                || room == DiskHeadroom::Tight && total_bytes < segment_bytes(limits.bytes_max);
+            let may_grow = headroom == DiskHeadroom::Plenty
+                || headroom == DiskHeadroom::Tight && total_bytes < segment_bytes(limits.bytes_max);
             let may_add =
                 mode == Defer::All && may_grow && deferred.spools.len() < usize::from(SPOOLS_MAX);
             if may_add && !deferred.spools.contains_key(&key) {
                 deferred.add(key)?;
             }
 
-            let Some(own) = deferred.spools.get_mut(&key) else {
+            let Some(entry) = deferred.spools.get_mut(&key) else {
                 return Ok(None);
             };
             if !may_grow {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            own.append(&frames, spools.waiting.first(), limits, total_bytes)?;
-            Ok(Some(own.spool.take_sync()))
+            entry.append(&frames, spools.waiting.first(), limits, total_bytes)?;
+            Ok(Some(entry.spool.take_sync()))
         });
         let Some(sync) = appended.await? else {
             return Ok(false);
@@ -234,11 +235,11 @@ impl Queue {
     pub(crate) async fn remove_if_empty(self: &Arc<Self>, id: SpoolId) -> Result<(), String> {
         self.with_spools(move |_, spools, _| {
             let deferred = &mut spools.deferred;
-            let found = deferred
+            let empty_entry = deferred
                 .spools
                 .iter()
-                .find(|(_, own)| own.id == id && own.spool.waiting().0 == 0);
-            let Some((&key, _)) = found else {
+                .find(|(_, entry)| entry.id == id && entry.spool.waiting().0 == 0);
+            let Some((&key, _)) = empty_entry else {
                 return Ok(());
             };
             deferred.spools.remove(&key);
@@ -251,20 +252,20 @@ impl Queue {
     pub(super) fn publish_backlog(&self, spools: &mut Spools) {
         let (mut count, bytes) = spools.waiting.waiting();
         let first = spools.waiting.first();
-        let mut numbers = first..first + count;
+        let mut record_range = first..first + count;
         for deferred in spools.deferred.spools.values_mut() {
             let delivered = deferred.spool.first();
-            if let Some(reached) = deferred.checkpoint.take_if(|next| next.first <= delivered) {
-                deferred.origin = reached.origin;
+            if let Some(checkpoint) = deferred.checkpoint.take_if(|next| next.first <= delivered) {
+                deferred.origin = checkpoint.origin;
             }
-            let (waiting, _) = deferred.spool.waiting();
-            if waiting > 0 {
-                numbers.start = numbers.start.min(deferred.origin);
-                count += waiting;
+            let (waiting_count, _) = deferred.spool.waiting();
+            if waiting_count > 0 {
+                record_range.start = record_range.start.min(deferred.origin);
+                count += waiting_count;
             }
         }
 
-        *self.spooled.lock() = numbers;
+        *self.spooled.lock() = record_range;
         self.stats.spooled(
             count,
             bytes + spools.deferred.bytes(),

@@ -207,13 +207,14 @@ impl Spool {
         frames: &[u8],
         count: u64,
         limit: u64,
-        when_full: OverflowPolicy,
+        overflow_policy: OverflowPolicy,
     ) -> io::Result<()> {
         let length = frames.len() as u64;
         // Reserve space for the header of one more segment.
-        let needed = length + HEADER_BYTES;
-        let fits = needed + HEADER_BYTES <= limit && self.shrink(limit - needed, when_full)?;
-        if !fits {
+        let required_bytes = length + HEADER_BYTES;
+        let has_space = required_bytes + HEADER_BYTES <= limit
+            && self.shrink(limit - required_bytes, overflow_policy)?;
+        if !has_space {
             self.losses.overflowed += count;
             return Ok(());
         }

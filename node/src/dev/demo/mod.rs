@@ -43,7 +43,7 @@ const BETWEEN_EDITS: Duration = Duration::from_secs(2);
 const DEVICES_WITH_HISTORY: usize = 240;
 
 /// Returns the banner line for the demo fleet.
-pub(super) fn welcome(devices: usize) -> String {
+pub(super) fn startup_message(devices: usize) -> String {
     format!(
         "Demo fleet: {devices} devices at {} sites. Some fail on purpose: the site {} has no uplink for most of each hour.",
         SITES.len(),

@@ -80,27 +80,28 @@ pub(super) fn past_day(profile: &Profile, now: Timestamp) -> Vec<Value> {
 }
 
 fn telemetry(profile: &Profile, phase: f64) -> Value {
-    let own = profile.fraction(std::f64::consts::PI);
-    let wave = (phase + own).sin();
-    let around = |middle: f64, swing: f64| {
-        let value = middle + swing * (wave + own - 0.5 + rand::random_range(-0.15..0.15));
+    let device_offset = profile.fraction(std::f64::consts::PI);
+    let wave = (phase + device_offset).sin();
+    let sample_around = |mean: f64, amplitude: f64| {
+        let value =
+            mean + amplitude * (wave + device_offset - 0.5 + rand::random_range(-0.15..0.15));
         (value * 10.0).round() / 10.0
     };
-    let temperature = around(21.0, 2.5);
-    let rssi = around(-64.0, 6.0);
+    let temperature = sample_around(21.0, 2.5);
+    let rssi = sample_around(-64.0, 6.0);
     match profile.model {
         Model::Thermostat => {
-            json!({ "temperature": temperature, "humidity": around(45.0, -8.0), "rssi": rssi })
+            json!({ "temperature": temperature, "humidity": sample_around(45.0, -8.0), "rssi": rssi })
         },
         Model::Meter => {
-            json!({ "power": around(1800.0, 600.0), "voltage": around(230.0, -2.0), "rssi": rssi })
+            json!({ "power": sample_around(1800.0, 600.0), "voltage": sample_around(230.0, -2.0), "rssi": rssi })
         },
         Model::Camera => {
-            json!({ "temperature": around(38.0, 4.0), "cpu": around(45.0, 20.0), "rssi": rssi })
+            json!({ "temperature": sample_around(38.0, 4.0), "cpu": sample_around(45.0, 20.0), "rssi": rssi })
         },
-        Model::Door => json!({ "battery": around(80.0, 3.0), "rssi": rssi }),
+        Model::Door => json!({ "battery": sample_around(80.0, 3.0), "rssi": rssi }),
         Model::Tracker => {
-            json!({ "speed": around(30.0, 15.0), "battery": around(60.0, 10.0), "rssi": rssi })
+            json!({ "speed": sample_around(30.0, 15.0), "battery": sample_around(60.0, 10.0), "rssi": rssi })
         },
     }
 }

@@ -57,7 +57,7 @@ async fn a_removed_node_is_disconnected_and_banned() {
     a.ban(B);
     wait_for_peer(&*b, A, |peer| peer.reachability != Reachability::Connected).await;
     let mut refused = Box::pin(async {
-        while a.refusals(crate::link::metrics::RejectReason::Removed) == 0 {
+        while a.rejection_count(crate::link::metrics::RejectReason::Removed) == 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });

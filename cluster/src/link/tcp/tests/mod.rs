@@ -30,7 +30,7 @@ const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCA
 fn config(authority: &TestCa, node: NodeId, boot: Boot) -> TcpConfig {
     let credentials = authority.node(CLUSTER, node);
     let mut config = TcpConfig::new(node, boot, ANY_PORT, CLUSTER.to_owned(), credentials);
-    config.timing = super::super::suite::quick();
+    config.timing = super::super::suite::short_timeouts();
     config
 }
 
@@ -51,8 +51,8 @@ fn set_peer_addresses(node: &TcpTransport, others: &[(NodeId, SocketAddr)]) {
 
 /// Adds two nodes to each other's address book.
 fn introduce(a: &TcpTransport, b: &TcpTransport) {
-    set_peer_addresses(a, &[(b.shared.me, b.local_addr())]);
-    set_peer_addresses(b, &[(a.shared.me, a.local_addr())]);
+    set_peer_addresses(a, &[(b.shared.node_id, b.local_addr())]);
+    set_peer_addresses(b, &[(a.shared.node_id, a.local_addr())]);
 }
 
 /// Stops a node without `Goaway`.

@@ -24,7 +24,7 @@ const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// Waits until the node has rejected a connection for `reason`.
 async fn wait_for_rejection(node: &TcpTransport, reason: RejectReason) {
     let counted = async {
-        while node.refusals(reason) == 0 {
+        while node.rejection_count(reason) == 0 {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
@@ -95,7 +95,7 @@ async fn t33_a_node_cannot_impersonate_another() {
         panic!("C impersonated B");
     };
     assert!(reason.contains("claims to be node 2"), "{reason}");
-    assert_eq!(a.refusals(RejectReason::Identity), 1);
+    assert_eq!(a.rejection_count(RejectReason::Identity), 1);
 
     let stolen = TcpConfig {
         credentials: ca.node(CLUSTER, B),
@@ -129,7 +129,7 @@ async fn a_device_certificate_from_the_cluster_ca_is_rejected() {
         let reply = reply(&mut stream, &hello()).await;
         assert!(matches!(reply, Reply::Refused { .. }), "{reply:?}");
     }
-    assert_eq!(a.refusals(RejectReason::Identity), 3);
+    assert_eq!(a.rejection_count(RejectReason::Identity), 3);
 }
 
 #[tokio::test]
@@ -220,7 +220,7 @@ async fn another_cluster_under_the_same_ca_is_rejected() {
         reason.contains("garden") && reason.contains(CLUSTER),
         "{reason}"
     );
-    assert_eq!(a.refusals(RejectReason::Cluster), 1);
+    assert_eq!(a.rejection_count(RejectReason::Cluster), 1);
 }
 
 #[tokio::test]
@@ -452,9 +452,9 @@ async fn an_outdated_release_is_rejected_with_a_reason() {
     };
     let b = TcpTransport::start(older).await.unwrap();
     set_peer_addresses(&a, &[(B, b.local_addr())]);
-    let before = a.refusals(RejectReason::Version);
+    let before = a.rejection_count(RejectReason::Version);
     let refused = async {
-        while a.refusals(RejectReason::Version) == before {
+        while a.rejection_count(RejectReason::Version) == before {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };

@@ -55,7 +55,7 @@ fn not_resource_reaches_other_devices() {
         "iot:Publish",
         "topic/umbel/devices/lamp/*",
     ));
-    assert_ne!(others.overreach(Holder::Device(Some("lamp"))), []);
+    assert_ne!(others.cross_device_grants(Holder::Device(Some("lamp"))), []);
 }
 
 #[test]

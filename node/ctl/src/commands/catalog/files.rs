@@ -78,7 +78,7 @@ fn read_directory(folder: &Path, sources: &mut Vec<SourceDocument>) -> Result<()
         }
         if path.is_dir() {
             read_directory(&path, sources)?;
-        } else if EXTENSIONS.iter().any(|known| extension == *known) {
+        } else if EXTENSIONS.iter().any(|supported| extension == *supported) {
             read_file(&path, sources)?;
         } else if looks_like_resource_file(&name) {
             let path = path.display();

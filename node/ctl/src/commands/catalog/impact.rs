@@ -25,19 +25,19 @@ pub(super) struct Change<'a> {
 
 impl Change<'_> {
     fn reaches_devices(&self) -> bool {
-        let starts = self
+        let is_started = self
             .after
             .as_ref()
             .is_some_and(|spec| spec["draft"] != true);
         // A new policy governs no client yet, unless it overrides a built-in one.
         let is_in_use = self.before.is_some() || ["device", "app"].contains(&self.name);
         let is_bulk = self.kind == Kind::Configuration
-            || (self.kind == Kind::Rollout && starts)
+            || (self.kind == Kind::Rollout && is_started)
             || (self.kind == Kind::Policy && is_in_use);
         is_bulk && self.before != self.after
     }
 
-    async fn reach(&self, client: &Client) -> String {
+    async fn describe_impact(&self, client: &Client) -> String {
         if self.kind == Kind::Policy {
             return "every client that uses it".to_owned();
         }
@@ -81,9 +81,9 @@ pub(super) async fn confirm(
 
     let mut lines = Vec::new();
     for change in changes.iter().take(DESCRIBED_MAX) {
-        let reach = Box::pin(change.reach(client)).await;
+        let impact = Box::pin(change.describe_impact(client)).await;
         lines.push(format!(
-            "The change of {} {} affects {reach}.",
+            "The change of {} {} affects {impact}.",
             change.kind, change.name
         ));
     }

@@ -81,8 +81,8 @@ pub(super) async fn get(
         let path = ["api", "v1", kind.plural(), name];
         let resource = client.document(&path, &[]).await?;
         return Ok(CommandOutput {
-            out: show::resource(&resource, style)?,
-            note: show::override_note(&resource) + &show::notes(&Value::from(resource)),
+            stdout: show::resource(&resource, style)?,
+            stderr: show::override_note(&resource) + &show::notes(&Value::from(resource)),
         });
     }
 
@@ -200,12 +200,12 @@ pub(super) async fn apply_documents(
                 plan.steps.len()
             ));
             match response {
-                Ok((outcome, note)) => {
+                Ok((outcome, stderr_text)) => {
                     applied.push((step, outcome));
-                    if step.kind() == Kind::Sink && !note.is_empty() {
+                    if step.kind() == Kind::Sink && !stderr_text.is_empty() {
                         idle_sinks.push(&step.document.name);
                     } else {
-                        notes.push_str(&note);
+                        notes.push_str(&stderr_text);
                     }
                 },
                 // Other resources may still succeed.
@@ -230,8 +230,8 @@ pub(super) async fn apply_documents(
     let out = show::applied(&applied, style);
     let Some((status, _)) = rejections.first() else {
         return Ok(CommandOutput {
-            out: stdout_output(out).out,
-            note: notes,
+            stdout: stdout_output(out).stdout,
+            stderr: notes,
         });
     };
 
@@ -285,7 +285,7 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, String), Com
     let body = format!(r#"{{"spec":{spec}}}"#);
 
     let mut attempt = 0;
-    let started = Instant::now();
+    let started_at = Instant::now();
     loop {
         attempt += 1;
         let Reply {
@@ -296,16 +296,16 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, String), Com
         } = client
             .request(Method::PUT, &path, &[], Some(body.clone()), None)
             .await?;
-        let note = show::notes(&body);
+        let stderr_text = show::notes(&body);
 
         match status {
-            201 => return Ok(("created", note)),
+            201 => return Ok(("created", stderr_text)),
             200 if body.get("revision").and_then(Value::as_u64) == Some(step.revision) => {
-                return Ok(("unchanged", note));
+                return Ok(("unchanged", stderr_text));
             },
-            200 => return Ok(("changed", note)),
+            200 => return Ok(("changed", stderr_text)),
             // A large catalog exceeds the per-minute rate limit.
-            429 if started.elapsed() < RATE_LIMIT_TIMEOUT => {
+            429 if started_at.elapsed() < RATE_LIMIT_TIMEOUT => {
                 attempt = 0;
                 sleep(retry_after.unwrap_or(RETRY_DELAY)).await;
             },

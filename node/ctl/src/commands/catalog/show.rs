@@ -49,11 +49,12 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
     };
 
     let defined = items(body, "items").map(|resource| {
-        let hidden = resource.get("hidden_by").map(place);
+        let hidden = resource.get("hidden_by").map(format_location);
         let hidden = hidden.map(|location| format!("the catalog, hidden by {location}"));
         row(resource, hidden.unwrap_or_else(|| "the catalog".to_owned()))
     });
-    let configured = items(body, "configured").map(|resource| row(resource, place(resource)));
+    let configured =
+        items(body, "configured").map(|resource| row(resource, format_location(resource)));
 
     let headers = fields.iter().map(|(header, _)| *header);
     let headers = headers
@@ -103,7 +104,7 @@ fn active(resource: &Value) -> Option<String> {
 }
 
 /// Formats the configuration file and node that define a resource.
-fn place(location: &Value) -> String {
+fn format_location(location: &Value) -> String {
     format!("{} of node {}", text(&location["file"]), location["node"])
 }
 
@@ -113,7 +114,7 @@ pub(super) fn override_note(resource: &Json) -> String {
     if matches!(hidden_by, Json::Null) {
         return String::new();
     }
-    let location = place(&Value::from(hidden_by.clone()));
+    let location = format_location(&Value::from(hidden_by.clone()));
     format!(
         "it is in the catalog, and {location} defines the same name and takes precedence there\n"
     )

@@ -222,8 +222,8 @@ impl Write<'_> {
             .send(method, &path, &[], Some(body), revision)
             .await?;
         Ok(CommandOutput {
-            out: style.render(&resource, |_, _| format!("{kind} {name} {outcome}\n")),
-            note: super::show::notes(&resource),
+            stdout: style.render(&resource, |_, _| format!("{kind} {name} {outcome}\n")),
+            stderr: super::show::notes(&resource),
         })
     }
 }

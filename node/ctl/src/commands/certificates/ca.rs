@@ -211,9 +211,9 @@ fn sign_csr(
     out: &Path,
 ) -> Result<String> {
     let device = DeviceId::parse(device).with_context(|| format!("`{device}`"))?;
-    let shown = || csr.display().to_string();
-    let request = SigningRequest::read(&fs::read(csr).with_context(shown)?);
-    let request = request.with_context(shown)?;
+    let display_csr_path = || csr.display().to_string();
+    let request = SigningRequest::read(&fs::read(csr).with_context(display_csr_path)?);
+    let request = request.with_context(display_csr_path)?;
 
     let validity = valid_for.unwrap_or(LONG_VALIDITY);
     let ca = load(folder)?;
@@ -249,10 +249,10 @@ fn issue_with_new_key(
 
 fn write(issued: &CertificateWithKey, folder: &Path, name: &str, reader: Reader) -> Result<String> {
     create_folder(folder).with_context(|| folder.display().to_string())?;
-    let note = replacement_note(folder, name);
+    let warning = replacement_note(folder, name);
     let (certificate, key) = issued.write(folder, name)?;
-    if let Some(note) = note {
-        print_error(note);
+    if let Some(warning) = warning {
+        print_error(warning);
     }
     grant_read(Reader::Server, &certificate)?;
     grant_read(reader, &key)?;

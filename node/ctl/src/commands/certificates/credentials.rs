@@ -153,8 +153,8 @@ impl Request {
             "key_file": key, "certificate_file": certificate, "ca_file": ca, "mqtt": issued.get("mqtt"),
         });
         Ok(CommandOutput {
-            out: style.render(&result, show),
-            note: connection_hint(&result),
+            stdout: style.render(&result, show),
+            stderr: connection_hint(&result),
         })
     }
 
@@ -265,23 +265,23 @@ fn connection_hint(result: &Value) -> String {
         return "Another CA signed the server certificate. Give the device that CA instead of ca.pem.\n".to_owned();
     }
 
-    let [host, port] = ["host", "port"].map(|field| shell_word(&mqtt[field]));
+    let [host, port] = ["host", "port"].map(|field| shell_quote(&mqtt[field]));
     let [id, ca, certificate, key] =
-        ["id", "ca_file", "certificate_file", "key_file"].map(|field| shell_word(&result[field]));
+        ["id", "ca_file", "certificate_file", "key_file"].map(|field| shell_quote(&result[field]));
     format!(
         "\nTo test the connection:\n  mosquitto_pub -h {host} -p {port} -i {id} --cafile {ca} --cert {certificate} --key {key} \
          -q 1 -t umbel/devices/{id}/telemetry -m '{{\"test\": 1}}'\n"
     )
 }
 
-fn shell_word(value: &Value) -> String {
-    let word = text(value);
-    if word
+fn shell_quote(value: &Value) -> String {
+    let argument = text(value);
+    if argument
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "_-./:".contains(c))
     {
-        word
+        argument
     } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
+        format!("'{}'", argument.replace('\'', r"'\''"))
     }
 }

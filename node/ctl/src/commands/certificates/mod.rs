@@ -438,7 +438,7 @@ fn revocation_output(
     let end = until.map(|until| format!("until {}", until.rfc3339()));
     let end = end.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
     if let Some(end) = end.filter(|_| !style.is_structured()) {
-        output.out = format!("the device is blocked {end}\n");
+        output.stdout = format!("the device is blocked {end}\n");
     }
     output
 }
@@ -455,22 +455,25 @@ fn status_change_output(response: &Value, style: Style) -> CommandOutput {
         .collect();
 
     let disconnected = names("disconnected");
-    let remaining = names("remaining");
+    let still_connected = names("remaining");
     if !disconnected.is_empty() {
         lines.push(format!("disconnected: {}", disconnected.join(", ")));
     }
-    if !remaining.is_empty() {
-        let remaining = remaining.join(", ");
+    if !still_connected.is_empty() {
+        let still_connected = still_connected.join(", ");
         lines.push(format!(
-            "still connected, because their node does not answer: {remaining}"
+            "still connected, because their node does not answer: {still_connected}"
         ));
     }
 
-    let note = lines.into_iter().map(|line| line + "\n").collect();
+    let stderr_text = lines.into_iter().map(|line| line + "\n").collect();
     let out = if style.is_structured() {
         style.render(response, |_, _| String::new())
     } else {
         String::new()
     };
-    CommandOutput { out, note }
+    CommandOutput {
+        stdout: out,
+        stderr: stderr_text,
+    }
 }

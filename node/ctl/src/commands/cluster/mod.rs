@@ -319,11 +319,11 @@ pub(super) async fn post(
 async fn find_node(client: &Client, node: u64) -> Result<Option<Value>, CommandError> {
     let nodes = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
     let items = nodes.get("items").and_then(Value::as_array);
-    let found = items
+    let status = items
         .into_iter()
         .flatten()
         .find(|status| status["id"] == node);
-    Ok(found.cloned())
+    Ok(status.cloned())
 }
 
 /// Polls a draining node until `is_done` holds or the node is removed.

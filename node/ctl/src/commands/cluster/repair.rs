@@ -48,8 +48,8 @@ pub(super) async fn run(
     let plan = post(client, &path, body(true)).await?;
     if args.dry_run {
         return Ok(CommandOutput {
-            out: style.render(&plan, table),
-            note: format!("Nothing was changed. {effect}\n"),
+            stdout: style.render(&plan, table),
+            stderr: format!("Nothing was changed. {effect}\n"),
         });
     }
     confirm(style, &(table(&plan, style) + &effect))?;
@@ -72,8 +72,8 @@ pub(super) async fn run(
     }
 
     Ok(CommandOutput {
-        out: style.render(&report, table),
-        note: "The lost nodes are banned, and all shards are available. Stop no node until `umbel ctl shard list --trouble` is empty.\n".to_owned(),
+        stdout: style.render(&report, table),
+        stderr: "The lost nodes are banned, and all shards are available. Stop no node until `umbel ctl shard list --trouble` is empty.\n".to_owned(),
     })
 }
 

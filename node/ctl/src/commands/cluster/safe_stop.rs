@@ -28,8 +28,8 @@ pub(super) async fn check(client: &Client, node: u64) -> Result<CommandOutput, C
 
 /// Waits briefly until a drained node is safe to stop.
 pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOutput, CommandError> {
-    let drained = format!("node {node} owns no shard and has no client");
-    let choices = format!("`umbel ctl node remove {node}`, or `umbel ctl node undrain {node}`");
+    let drained_text = format!("node {node} owns no shard and has no client");
+    let next_steps = format!("`umbel ctl node remove {node}`, or `umbel ctl node undrain {node}`");
     let deadline = Instant::now() + BLOCKED_TIMEOUT;
 
     loop {
@@ -39,22 +39,24 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
             .find(|status| status["id"] == node)
             .and_then(blocker)
         else {
-            let advice = stop_advice(&list, node);
-            return Ok(stderr_output(format!("{drained}{advice} {choices}\n")));
+            let hint = stop_advice(&list, node);
+            return Ok(stderr_output(format!(
+                "{drained_text}{hint} {next_steps}\n"
+            )));
         };
-        let detail = format!("{drained}, but do not stop it: {reason}");
+        let detail = format!("{drained_text}, but do not stop it: {reason}");
 
         // One of two nodes is never safe to stop, but its removal starts with a drain.
-        let is_pair = |role: &str| {
+        let has_two_nodes = |role: &str| {
             nodes()
                 .filter(|status| items(status, "roles").any(|name| name == role))
                 .count()
                 == 2
         };
         let is_other_down = nodes().any(|status| status["id"] != node && status["state"] == "down");
-        if !is_other_down && (is_pair("shards") || is_pair("voter")) {
+        if !is_other_down && (has_two_nodes("shards") || has_two_nodes("voter")) {
             return Ok(stderr_output(format!(
-                "warning: {detail}. You can run {choices}\n"
+                "warning: {detail}. You can run {next_steps}\n"
             )));
         }
 

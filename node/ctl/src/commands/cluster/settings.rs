@@ -115,14 +115,14 @@ pub(super) async fn replace_after(
 
     let cluster = cluster(client).await?;
     let seconds = get_field(&cluster, "replace_after_seconds").as_u64();
-    let note = explain_replace_after(seconds, &cluster);
+    let stderr = explain_replace_after(seconds, &cluster);
 
     let body = json!({ "replace_after_seconds": seconds });
-    let out = style.render(&body, |_, _| {
+    let stdout = style.render(&body, |_, _| {
         let text = seconds.map_or_else(|| "never".to_owned(), span);
         format!("{text}\n")
     });
-    Ok(CommandOutput { out, note })
+    Ok(CommandOutput { stdout, stderr })
 }
 
 /// Shows the number of replicas per shard, or changes it.

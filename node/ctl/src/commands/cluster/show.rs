@@ -124,14 +124,14 @@ fn list(value: &Value) -> String {
 /// Formats the first reasons. JSON output has all of them.
 fn reasons(value: &Value) -> String {
     let reasons: Vec<_> = value.as_array().into_iter().flatten().map(text).collect();
-    let shown = reasons
+    let first_reasons = reasons
         .iter()
         .take(REASONS_MAX)
         .cloned()
         .collect::<Vec<_>>();
     match reasons.len().saturating_sub(REASONS_MAX) {
-        0 => shown.join("; "),
-        omitted => format!("{}; and {omitted} more", shown.join("; ")),
+        0 => first_reasons.join("; "),
+        omitted => format!("{}; and {omitted} more", first_reasons.join("; ")),
     }
 }
 

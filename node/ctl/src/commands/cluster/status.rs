@@ -136,13 +136,16 @@ fn quorum(cluster: &Value) -> (&'static str, String) {
         return ("ok", "this node is standalone".to_owned());
     }
 
-    let safe: Vec<_> = items(cluster, "safe_to_stop").map(text).collect();
+    let stoppable_nodes: Vec<_> = items(cluster, "safe_to_stop").map(text).collect();
     let mut details: Vec<_> = items(cluster, "warnings").map(text).collect();
-    let is_ok = details.is_empty() && cluster["nodes_up"] == safe.len();
-    details.push(if safe.is_empty() {
+    let is_ok = details.is_empty() && cluster["nodes_up"] == stoppable_nodes.len();
+    details.push(if stoppable_nodes.is_empty() {
         "no node is safe to stop".to_owned()
     } else {
-        format!("safe to stop, one at a time: node {}", safe.join(", "))
+        format!(
+            "safe to stop, one at a time: node {}",
+            stoppable_nodes.join(", ")
+        )
     });
     (if is_ok { "ok" } else { "degraded" }, details.join("; "))
 }

@@ -38,12 +38,12 @@ pub(crate) async fn run(
 
     let counts = client.get(&["api", "v1", "devices", route], &query).await?;
     let shards = show::items(&counts, "missing_shards").filter_map(Value::as_u64);
-    let note = missing_shards_note(&shards.collect());
-    if !note.is_empty() {
+    let warning = missing_shards_note(&shards.collect());
+    if !warning.is_empty() {
         let count = show::text(counts.get("count").unwrap_or(&Value::Null));
-        let note = note.trim_end();
+        let warning = warning.trim_end();
         return Err(CommandError::Incomplete(format!(
-            "the count is incomplete (at least {count}): {note}"
+            "the count is incomplete (at least {count}): {warning}"
         )));
     }
 

@@ -30,7 +30,7 @@ pub(super) async fn run(
     // The API accepts any ID, so a typing error would look like a success.
     let device = client.get(&path(id), &[]).await;
     if device.is_err_and(|error| error.status() == 404) {
-        output.note = format!("{id} is not a registered device: check the spelling\n");
+        output.stderr = format!("{id} is not a registered device: check the spelling\n");
     }
     Ok(output)
 }

@@ -160,22 +160,22 @@ async fn edit(
 
 async fn get(client: &Client, id: &str, style: Style) -> Result<CommandOutput, CommandError> {
     let device = client.get(&path(id), &[]).await?;
-    let mut out = style.render(&device, show::device);
+    let mut stdout = style.render(&device, show::device);
     if style.is_structured() {
-        return Ok(stdout_output(out));
+        return Ok(stdout_output(stdout));
     }
 
-    let certificates = ["api", "v1", "devices", id, "certificates"];
-    let mut note = String::new();
-    match client.get(&certificates, &[]).await {
-        Ok(page) => out.push_str(&show::expired_certificates(&page, style)),
+    let certificates_path = ["api", "v1", "devices", id, "certificates"];
+    let mut stderr = String::new();
+    match client.get(&certificates_path, &[]).await {
+        Ok(page) => stdout.push_str(&show::expired_certificates(&page, style)),
         // Reading certificates needs a permission of its own.
         Err(CommandError::Refused {
             status: 403 | 404, ..
         }) => {},
-        Err(failure) => note = format!("cannot check the device's certificates: {failure}\n"),
+        Err(error) => stderr = format!("cannot check the device's certificates: {error}\n"),
     }
-    Ok(CommandOutput { out, note })
+    Ok(CommandOutput { stdout, stderr })
 }
 
 impl Fields {

@@ -115,13 +115,24 @@ pub(super) fn device(device: &Value, style: Style) -> String {
 
 /// Lists the expired certificates of a device, unless it has used a valid one since.
 pub(super) fn expired_certificates(page: &Value, style: Style) -> String {
-    let time = |one: &Value, field: &str| one[field].as_str().and_then(clock::parse);
-    let valid = items(page, "items").filter(|one| one["status"] == "active" && !is_expired(one));
-    let last_valid_use = valid.filter_map(|one| time(one, "last_used")).max();
+    let parse_time =
+        |certificate: &Value, field: &str| certificate[field].as_str().and_then(clock::parse);
+    let valid_certificates = items(page, "items")
+        .filter(|certificate| certificate["status"] == "active" && !is_expired(certificate));
+    let last_valid_use = valid_certificates
+        .filter_map(|certificate| parse_time(certificate, "last_used"))
+        .max();
 
     let rows: Vec<_> = items(page, "items")
-        .filter(|one| is_expired(one) && time(one, "last_used") >= last_valid_use)
-        .map(|one| vec![cell(one, "id").colored(Color::Bad), cell(one, "not_after")])
+        .filter(|certificate| {
+            is_expired(certificate) && parse_time(certificate, "last_used") >= last_valid_use
+        })
+        .map(|certificate| {
+            vec![
+                cell(certificate, "id").colored(Color::Bad),
+                cell(certificate, "not_after"),
+            ]
+        })
         .collect();
     if rows.is_empty() {
         return String::new();

@@ -260,7 +260,7 @@ fn unfit_for_inline(
     certificates: &[&SourceCertificate],
     policies: &BTreeMap<String, ImportedPolicy>,
 ) -> Vec<String> {
-    let mut unfit = BTreeSet::new();
+    let mut rejected_names = BTreeSet::new();
     for certificate in certificates {
         let mut bytes = 0;
         for (name, policy) in certificate
@@ -273,12 +273,12 @@ fn unfit_for_inline(
             if is_valid && bytes + policy.document.len() <= INLINE_POLICY_BYTES_MAX {
                 bytes += policy.document.len();
             } else {
-                unfit.insert(name.clone());
+                rejected_names.insert(name.clone());
             }
         }
     }
 
-    unfit.into_iter().collect()
+    rejected_names.into_iter().collect()
 }
 
 /// A certificate in a transfer between accounts is inactive.

@@ -26,7 +26,7 @@ impl Import {
         report: &Report,
     ) -> Outcome {
         let is_active = certificate.status == Status::Active;
-        let to_entry = |obstacle: Option<String>| match obstacle {
+        let to_entry = |rejection: Option<String>| match rejection {
             None => Entry::Imported,
             Some(reason) if is_active => {
                 Entry::Failed(Failure::Rejected(format!("{key}: {reason}")))
@@ -35,27 +35,27 @@ impl Import {
         };
 
         for thing in &certificate.things {
-            let obstacle = self
-                .obstacle(report, Some(thing))
+            let rejection = self
+                .connect_rejection(report, Some(thing))
                 .or_else(|| self.client_id_obstacle(certificate, report, thing));
-            if let Some(reason) = obstacle
+            if let Some(reason) = rejection
                 .as_ref()
                 .filter(|_| is_active && report.failure.is_none())
             {
                 self.warning(key, &format!("it cannot connect as {thing}: {reason}"))?;
             }
-            self.update_device(thing, to_entry(obstacle))?;
+            self.update_device(thing, to_entry(rejection))?;
         }
         if !is_active || report.failure.is_some() {
             return Ok(());
         }
 
-        let obstacle = if certificate.things.is_empty() {
-            self.obstacle(report, None)
+        let rejection = if certificate.things.is_empty() {
+            self.connect_rejection(report, None)
         } else {
             Some("its policy allows this client ID, but it is attached to another thing: attach it to this one too".to_owned())
         };
-        if let Some(reason) = obstacle.as_ref().filter(|_| certificate.things.is_empty()) {
+        if let Some(reason) = rejection.as_ref().filter(|_| certificate.things.is_empty()) {
             let detail = format!("it cannot connect: {reason}");
             if certificate.policies.is_empty() {
                 return self.warning(key, &detail);
@@ -74,14 +74,14 @@ impl Import {
                 self.remember(Key::new(PATTERN, client), Entry::Imported)?;
             }
             if !certificate.things.contains(client) && self.state.get(THING, client).is_some() {
-                self.update_device(client, to_entry(obstacle.clone()))?;
+                self.update_device(client, to_entry(rejection.clone()))?;
             }
         }
         Ok(())
     }
 
     /// Returns the reason why a certificate cannot connect.
-    fn obstacle(&self, report: &Report, thing: Option<&str>) -> Option<String> {
+    fn connect_rejection(&self, report: &Report, thing: Option<&str>) -> Option<String> {
         if let Some(reason) = report
             .failure
             .as_ref()

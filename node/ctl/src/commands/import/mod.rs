@@ -67,7 +67,7 @@ const STEPS: &[Step] = &[
     |import| Box::pin(import.deletions(GROUP, "groups")),
     |import| Box::pin(import.deletions(TYPE, "types")),
     |import| Box::pin(import.deletions(POLICY, "policies")),
-    |import| Box::pin(import.others()),
+    |import| Box::pin(import.list_unsupported_resources()),
     |import| Box::pin(import.list_offline_devices()),
 ];
 const SHADOW_STEPS: &[Step] = &[
@@ -194,12 +194,12 @@ async fn import(args: &AwsArgs, style: Style) -> Outcome<CommandOutput> {
     };
 
     import.run_steps().await.map_err(|error| {
-        let advice = if matches!(error, CommandError::Refused { status: 403, .. }) {
+        let hint = if matches!(error, CommandError::Refused { status: 403, .. }) {
             "Check the credentials and their permissions, then run the command again to resume."
         } else {
             "Run the command again to resume, or add --restart."
         };
-        CommandError::Incomplete(format!("{error}\n{advice}"))
+        CommandError::Incomplete(format!("{error}\n{hint}"))
     })?;
 
     import.list_interruption()?;

@@ -110,32 +110,33 @@ impl Import {
     }
 
     async fn copy_groups(&mut self, groups: &[SourceGroup]) -> Outcome {
-        let mut planned = Vec::new();
+        let mut actions = Vec::new();
         for group in groups {
-            let action = self
-                .catalog_policies(&group.policies)
-                .await?
-                .and_then(|mut requires| {
-                    let policies: Vec<_> = requires.iter().map(|key| key.name.clone()).collect();
-                    if let Some(parent) = group.parent() {
-                        self.state.dependency(GROUP, parent)?;
-                        requires.push(Key::new(GROUP, parent));
-                    }
+            let action =
+                self.catalog_policies(&group.policies)
+                    .await?
+                    .and_then(|mut dependencies| {
+                        let policies: Vec<_> =
+                            dependencies.iter().map(|key| key.name.clone()).collect();
+                        if let Some(parent) = group.parent() {
+                            self.state.dependency(GROUP, parent)?;
+                            dependencies.push(Key::new(GROUP, parent));
+                        }
 
-                    let properties = at(&group.description, "/thingGroupProperties");
-                    let spec = json!({
-                        "description": at(properties, "/thingGroupDescription"),
-                        "attributes": at(properties, "/attributePayload/attributes"),
-                        "parent": group.parent(),
-                        "query": at(&group.description, "/queryString"),
-                        "policies": policies,
+                        let properties = at(&group.description, "/thingGroupProperties");
+                        let spec = json!({
+                            "description": at(properties, "/thingGroupDescription"),
+                            "attributes": at(properties, "/attributePayload/attributes"),
+                            "parent": group.parent(),
+                            "query": at(&group.description, "/queryString"),
+                            "policies": policies,
+                        });
+                        Ok(resource(&spec, dependencies))
                     });
-                    Ok(resource(&spec, requires))
-                });
-            planned.push((Key::new(GROUP, &group.name), action));
+            actions.push((Key::new(GROUP, &group.name), action));
         }
 
-        for (group, (key, report)) in groups.iter().zip(self.submit(planned).await?) {
+        for (group, (key, report)) in groups.iter().zip(self.submit(actions).await?) {
             if at(&group.description, "/queryString").is_string() {
                 // Its members do not depend on it, even if it fails.
                 self.count(&key, &report)?;
@@ -200,10 +201,10 @@ impl Import {
                 policies.push(name.clone());
                 *name = policy_name(name);
             }
-            let Some(inline) = definition.pointer_mut("/Properties/PolicyDocument") else {
+            let Some(inline_policy) = definition.pointer_mut("/Properties/PolicyDocument") else {
                 continue;
             };
-            match import_policy_document(inline, self.run.source.arn_scope()) {
+            match import_policy_document(inline_policy, self.run.source.arn_scope()) {
                 Ok(Some(cleaned)) => {
                     let report = Report {
                         problems: cleaned.problems,
@@ -211,7 +212,7 @@ impl Import {
                         ..Report::default()
                     };
                     self.list_findings(key, &report)?;
-                    *inline = cleaned.document;
+                    *inline_policy = cleaned.document;
                 },
                 Ok(None) => {},
                 Err(error) => return Ok(Err(Failure::Skipped(format!("its policy: {error}")))),
@@ -236,7 +237,7 @@ impl Import {
         Ok(self
             .catalog_policies(&policies)
             .await?
-            .map(|requires| resource(&spec, requires)))
+            .map(|dependencies| resource(&spec, dependencies)))
     }
 
     pub(super) async fn events(&mut self) -> Outcome {
@@ -364,8 +365,8 @@ impl Import {
     }
 
     /// Lists resources that the import does not copy.
-    pub(super) async fn others(&mut self) -> Outcome {
-        for (list, kind, pointer, advice) in [
+    pub(super) async fn list_unsupported_resources(&mut self) -> Outcome {
+        for (list, kind, pointer, hint) in [
             (
                 operation("ListCACertificates", "/cacertificates", "certificates"),
                 "CA",
@@ -398,12 +399,12 @@ impl Import {
             ),
         ] {
             let names = names_at(&self.optional_list(kind, list).await?, pointer);
-            let mut replaced = BTreeSet::new();
+            let mut local_names = BTreeSet::new();
             if kind == "authorizer" && !names.is_empty() {
-                replaced.extend(names_at(&self.local_list("authorizers").await?, "/name"));
+                local_names.extend(names_at(&self.local_list("authorizers").await?, "/name"));
             }
-            for name in names.iter().filter(|name| !replaced.contains(*name)) {
-                self.problem(&Key::new(kind, name), advice)?;
+            for name in names.iter().filter(|name| !local_names.contains(*name)) {
+                self.problem(&Key::new(kind, name), hint)?;
             }
         }
         self.list_unused_policies()
@@ -441,10 +442,10 @@ fn default_policies(template: &mut Value) -> Vec<String> {
     policies
 }
 
-fn resource(spec: &Value, requires: Vec<Key>) -> Action {
+fn resource(spec: &Value, dependencies: Vec<Key>) -> Action {
     Action::Resource {
         spec: spec.to_string(),
-        requires,
+        requires: dependencies,
     }
 }
 

@@ -123,7 +123,7 @@ impl Import {
     fn remember_edit(&mut self, thing: &str, edit: &PolicyEdit) -> Outcome {
         if self
             .policy_edit(&edit.policy, thing)
-            .is_some_and(|known| known.at > edit.at)
+            .is_some_and(|existing| existing.at > edit.at)
         {
             return Ok(());
         }

@@ -105,7 +105,7 @@ async fn test_template(
         return Ok(stdout_output(output));
     }
 
-    let reasons = items(&result, "refusals").map(|refusal| text(&refusal["why"]));
+    let reasons = items(&result, "refusals").map(|rejection| text(&rejection["why"]));
     Err(CommandError::Partial {
         shown: output,
         status: 409,
@@ -120,7 +120,7 @@ fn show(result: &Value, style: Style) -> String {
     let device = &result["device"];
     let mut rows = Vec::new();
     if device.is_object() {
-        let list = |field: &str| {
+        let list_cell = |field: &str| {
             let values = device[field].as_array().into_iter().flatten();
             Cell::new(&values.map(text).collect::<Vec<_>>().join(", "))
         };
@@ -136,8 +136,8 @@ fn show(result: &Value, style: Style) -> String {
                         .unwrap_or(&Value::Null),
                 ),
             ),
-            ("groups", list("groups")),
-            ("policies", list("policies")),
+            ("groups", list_cell("groups")),
+            ("policies", list_cell("policies")),
             ("certificate", cell(device, "certificate")),
             ("configuration", entries(&device["configuration"])),
         ];
@@ -147,16 +147,16 @@ fn show(result: &Value, style: Style) -> String {
     }
 
     let mut output = pairs(rows, style.is_colored);
-    let refusals = items(result, "refusals");
-    let refusals = refusals.map(|refusal| {
+    let rejections = items(result, "refusals");
+    let rejections = rejections.map(|rejection| {
         vec![
-            cell(refusal, "code").colored(Color::Bad),
-            cell(refusal, "why"),
+            cell(rejection, "code").colored(Color::Bad),
+            cell(rejection, "why"),
         ]
     });
-    let refusals: Vec<_> = refusals.collect();
-    if !refusals.is_empty() {
-        output.push_str(&columns(&["REFUSED", "WHY"], refusals, style.is_colored));
+    let rejections: Vec<_> = rejections.collect();
+    if !rejections.is_empty() {
+        output.push_str(&columns(&["REFUSED", "WHY"], rejections, style.is_colored));
     }
     output
 }

@@ -117,7 +117,7 @@ async fn list_rollouts(
             status => listing.items.push(status?),
         }
     }
-    Ok(page.arrange(listing)?.print(style, show::rollouts))
+    Ok(page.sort_and_limit(listing)?.print(style, show::rollouts))
 }
 
 /// Asks before an operation that changes more devices. Stopping a rollout never waits for an answer.

@@ -89,7 +89,7 @@ pub enum TokenCommand {
         #[arg(long, value_name = "QUERY")]
         devices: Option<String>,
         /// Lifetime of the token, such as `90d`. Default: no expiry.
-        #[arg(long, value_name = "SPAN", value_parser = lasts)]
+        #[arg(long, value_name = "SPAN", value_parser = parse_lifetime)]
         expires: Option<Duration>,
         /// Also allow the token to sign requests of AWS clients (`boto3`, `aws`). NAME is the access key ID.
         #[arg(long)]
@@ -108,7 +108,7 @@ pub enum TokenCommand {
     },
 }
 
-fn lasts(text: &str) -> Result<Duration, String> {
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
     umbel_core::time::parse_span(text).ok_or_else(|| "write it like 12h or 90d".to_owned())
 }
 
@@ -255,7 +255,7 @@ async fn run_token_command(
                 .send(Method::POST, &TOKENS, &[], Some(body), None)
                 .await?;
 
-            let out = style.render(&created, |created, _| {
+            let stdout = style.render(&created, |created, _| {
                 format!("{}\n", text(&created["token"]))
             });
             let aws_hint = if aws {
@@ -265,8 +265,8 @@ async fn run_token_command(
             } else {
                 String::new()
             };
-            let note = format!("save it now: it cannot be shown again\n{aws_hint}");
-            Ok(CommandOutput { out, note })
+            let stderr = format!("save it now: it cannot be shown again\n{aws_hint}");
+            Ok(CommandOutput { stdout, stderr })
         },
         TokenCommand::List => {
             let page: ListResult = list(client, &TOKENS, Vec::new(), usize::MAX).await?;

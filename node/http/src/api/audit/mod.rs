@@ -97,7 +97,7 @@ pub(super) async fn list(
 
     let accept = headers.get(header::ACCEPT);
     if accept.is_some_and(|accept| accept.as_bytes().starts_with(NDJSON.as_bytes())) {
-        let export_limit = parameters.one("limit").map(|_| limit);
+        let export_limit = parameters.first_value("limit").map(|_| limit);
         return export(&context, &principal, filter, before, export_limit);
     }
 

@@ -77,7 +77,7 @@ pub(super) async fn list(
     parameters.reject_repeats()?;
     let after = parameters.after(|key| DeviceId::parse(key).ok())?;
     let limit = parameters
-        .one("limit")
+        .first_value("limit")
         .map_or(Ok(PAGE_MAX), |_| parameters.limit())?;
 
     let services = &context.services;

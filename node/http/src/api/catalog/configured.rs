@@ -15,7 +15,7 @@ fn all(context: &Context, kind: Kind) -> impl Iterator<Item = &ConfiguredResourc
         .filter(move |resource| resource.kind == kind)
 }
 
-fn place(resource: &ConfiguredResource) -> Place {
+fn config_location(resource: &ConfiguredResource) -> Place {
     Place {
         node: resource.node,
         file: resource.file.clone(),
@@ -24,20 +24,20 @@ fn place(resource: &ConfiguredResource) -> Place {
 
 /// Lists the configured resources of a kind.
 pub(super) fn list(context: &Context, kind: Kind) -> Vec<FromFile> {
-    let all = all(context, kind).map(|resource| FromFile {
+    let resources = all(context, kind).map(|resource| FromFile {
         name: resource.name.clone(),
-        place: place(resource),
+        place: config_location(resource),
     });
-    all.collect()
+    resources.collect()
 }
 
 /// Marks the catalog resources that the configuration overrides.
 pub(super) fn mark_overridden(context: &Context, kind: Kind, resources: &mut [AnyResource]) {
     for resource in resources {
-        let mut all = all(context, kind);
-        resource.hidden_by = all
+        let mut configured_resources = all(context, kind);
+        resource.hidden_by = configured_resources
             .find(|configured| configured.name == resource.name)
-            .map(place);
+            .map(config_location);
     }
 }
 

@@ -413,9 +413,12 @@ pub(super) fn problem(error: Refused, conditions: &Conditions) -> Problem {
                 return Problem::invalid(pointer, "invalid", invalid.detail);
             },
             ChangeError::TooLarge { .. } => ProblemKind::TooLarge,
-            ChangeError::InUse { by, .. } => {
+            ChangeError::InUse {
+                by: dependent_resources,
+                ..
+            } => {
                 let mut problem = Problem::new(ProblemKind::Conflict).with_detail(detail);
-                problem.dependents = dependents::of_resources(by);
+                problem.dependents = dependents::of_resources(dependent_resources);
                 return problem;
             },
             ChangeError::Exists(..)

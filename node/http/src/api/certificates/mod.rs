@@ -165,7 +165,7 @@ pub(super) async fn expiry(
     let expiries = context
         .services
         .certificates
-        .ends(scope, filter(&parameters)?);
+        .expiries_by_month(scope, filter(&parameters)?);
     let expiries = expiries.await?.into_iter();
     let months = expiries
         .map(|(month, count)| (month.to_string(), count))

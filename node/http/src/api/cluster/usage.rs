@@ -28,7 +28,7 @@ pub(crate) async fn get(
     let scope = scope.require_unrestricted("message rates")?;
     parameters.reject_repeats()?;
     let limit = parameters
-        .one("limit")
+        .first_value("limit")
         .map_or(Ok(usize::MAX), |_| parameters.limit())?;
     Ok(Json(context.services.cluster.usage(scope, limit).await))
 }

@@ -114,7 +114,7 @@ impl Export {
             .filter(|_| out.len() < CHUNK_BYTES)
         {
             let Some(scan) = &mut self.scan else {
-                let opening = if self.remaining.len() == Table::ALL.len() {
+                let delimiter = if self.remaining.len() == Table::ALL.len() {
                     '{'
                 } else {
                     ','
@@ -122,7 +122,7 @@ impl Export {
                 let header = if self.is_csv {
                     csv_header(table)
                 } else {
-                    format!("{opening}\n\"{table}\": [")
+                    format!("{delimiter}\n\"{table}\": [")
                 };
                 out += &header;
                 self.scan = Some(self.tables.store.scan(table, None));

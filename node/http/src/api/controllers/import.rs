@@ -197,10 +197,10 @@ async fn files(
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok());
     let content_type = content_type.unwrap_or_default();
-    let essence = content_type.split(';').next().unwrap_or_default().trim();
+    let mime_type = content_type.split(';').next().unwrap_or_default().trim();
     if !TYPES
         .iter()
-        .any(|media_type| essence.eq_ignore_ascii_case(media_type))
+        .any(|media_type| mime_type.eq_ignore_ascii_case(media_type))
     {
         let detail = "send application/json, text/csv or multipart/form-data";
         return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
@@ -209,16 +209,16 @@ async fn files(
     let Ok(boundary) = multer::parse_boundary(content_type) else {
         return Ok(vec![(name.to_owned(), body)]);
     };
-    let malformed = |error: multer::Error| Problem::invalid("#", "malformed", error.to_string());
+    let to_problem = |error: multer::Error| Problem::invalid("#", "malformed", error.to_string());
     let mut form = multer::Multipart::new(stream::iter([Ok::<_, Infallible>(body)]), boundary);
     let mut files = Vec::new();
-    while let Some(field) = form.next_field().await.map_err(malformed)? {
+    while let Some(field) = form.next_field().await.map_err(to_problem)? {
         let name = field
             .file_name()
             .or_else(|| field.name())
             .unwrap_or(name)
             .to_owned();
-        files.push((name, field.bytes().await.map_err(malformed)?));
+        files.push((name, field.bytes().await.map_err(to_problem)?));
     }
 
     if files.is_empty() {

@@ -192,7 +192,7 @@ async fn certificates(
             ca: context
                 .services
                 .issuer
-                .authorities()
+                .ca_certificates()
                 .iter()
                 .map(pem)
                 .collect(),

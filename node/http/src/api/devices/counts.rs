@@ -99,7 +99,7 @@ pub(crate) async fn counts(
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
     let filter = parse_device_filter(&parameters, catalog)?;
-    let group_by = parameters.one("by").unwrap_or_default();
+    let group_by = parameters.first_value("by").unwrap_or_default();
     catalog
         .countable(group_by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;

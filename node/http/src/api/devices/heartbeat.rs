@@ -190,26 +190,26 @@ struct Budget {
 impl Budget {
     /// Returns the part of `value` that fits. `overhead` is the size of its key and separators, in bytes.
     fn take(&mut self, value: &Value, overhead: usize) -> Option<Value> {
-        let values = self.values.checked_sub(1)?;
+        let values_left = self.values.checked_sub(1)?;
         match value {
             Value::Object(fields) => {
                 self.bytes = self.bytes.checked_sub(overhead + "{}".len())?;
                 let mut fields: Vec<_> = fields.iter().collect();
                 fields.sort_by_cached_key(|(name, value)| priority(name, value));
-                let fitting = fields.into_iter().filter_map(|(name, value)| {
+                let retained = fields.into_iter().filter_map(|(name, value)| {
                     let key = Value::Text(Arc::clone(name)).to_text();
                     Some((Arc::clone(name), self.take(value, key.len() + ":,".len())?))
                 });
-                Some(Value::Object(fitting.collect()))
+                Some(Value::Object(retained.collect()))
             },
             Value::Array(items) => {
                 self.bytes = self.bytes.checked_sub(overhead + "[]".len())?;
-                let fitting = items.iter().map_while(|item| self.take(item, ",".len()));
-                Some(Value::Array(fitting.collect()))
+                let retained = items.iter().map_while(|item| self.take(item, ",".len()));
+                Some(Value::Array(retained.collect()))
             },
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => {
                 self.bytes = self.bytes.checked_sub(overhead + value.to_text().len())?;
-                self.values = values;
+                self.values = values_left;
                 Some(value.clone())
             },
         }

@@ -109,9 +109,9 @@ impl From<&DeviceView> for Device {
     fn from(view: &DeviceView) -> Self {
         let record = view.record.as_ref();
         let attributes = &record.attributes;
-        let fact = |key| {
+        let find_attribute = |key| {
             attributes
-                .facts()
+                .derived_fields()
                 .find(|(name, _)| *name == key)
                 .map(|(_, value)| value.to_owned())
         };
@@ -145,8 +145,8 @@ impl From<&DeviceView> for Device {
             tags: attributes.tags.clone(),
             attributes: attributes.free.clone(),
             location: Location {
-                zone: fact("zone"),
-                floor: fact("floor"),
+                zone: find_attribute("zone"),
+                floor: find_attribute("floor"),
                 description: attributes.location.description.clone(),
                 gps: attributes.position(),
             },

@@ -218,7 +218,10 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let invalid = |detail: String| Problem::invalid("query:filter", "malformed", detail);
-    let text = parameters.one("filter").unwrap_or_default().to_owned();
+    let text = parameters
+        .first_value("filter")
+        .unwrap_or_default()
+        .to_owned();
     let filter =
         Filter::parse(&text, &Limits::default()).map_err(|error| invalid(error.to_string()))?;
     if filter.group().is_some() {

@@ -207,7 +207,7 @@ pub(super) async fn person(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let is_dry_run = parameters.parse::<DryRunParams>()?.dry_run;
-    let enrollment_scope = Scope(auth.reach(Area::Enrollments, Verb::Delete)?);
+    let enrollment_scope = Scope(auth.require_scope(Area::Enrollments, Verb::Delete)?);
 
     let lists = context.services.fleet.lists();
     let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;

@@ -49,7 +49,7 @@ fn too_large(max: u64) -> Problem {
 impl Budget {
     pub(crate) fn new(limits: &Limits) -> Self {
         let shares = Shares::new(Quota::UploadBuffer, limits.quotas.upload_buffer)
-            .trusting(&limits.trusted_callers, HELD_BYTES_MAX);
+            .with_trusted(&limits.trusted_callers, HELD_BYTES_MAX);
         let pool = Pool::new(shares, HELD_BYTES_MAX, 0, "too many uploads at once");
         Self(Arc::new(pool))
     }
@@ -76,24 +76,24 @@ impl Budget {
         principal: &Principal,
         headers: &HeaderMap,
         body: Body,
-        max: usize,
+        max_bytes: usize,
     ) -> Result<(Vec<u8>, Vec<Permit>), Problem> {
-        check_length(headers, max as u64)?;
+        check_length(headers, max_bytes as u64)?;
         let caller = Requester::for_principal(principal);
         let mut chunks = body.into_data_stream();
-        let mut whole = Vec::new();
-        let mut room = Vec::new();
+        let mut buffer = Vec::new();
+        let mut permits = Vec::new();
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|_broken| MediaError::Incomplete)?;
-            if whole.len() + chunk.len() > max {
-                return Err(too_large(max as u64));
+            let chunk = chunk.map_err(|_error| MediaError::Incomplete)?;
+            if buffer.len() + chunk.len() > max_bytes {
+                return Err(too_large(max_bytes as u64));
             }
-            while room.len() * (STEP_BYTES as usize) < whole.len() + chunk.len() {
-                room.push(self.0.take(&caller, STEP_BYTES)?);
+            while permits.len() * (STEP_BYTES as usize) < buffer.len() + chunk.len() {
+                permits.push(self.0.take(&caller, STEP_BYTES)?);
             }
-            whole.extend_from_slice(&chunk);
+            buffer.extend_from_slice(&chunk);
         }
-        Ok((whole, room))
+        Ok((buffer, permits))
     }
 }
 

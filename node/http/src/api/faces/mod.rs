@@ -54,7 +54,7 @@ impl<'a> DeviceCaller<'a> {
         let own_device = auth.device();
         let scope = match own_device {
             Some(_) => AccessScope::Everything,
-            None => auth.reach(area, Verb::Write)?,
+            None => auth.require_scope(area, Verb::Write)?,
         };
         let header = headers
             .get(DEVICE_ID)

@@ -266,8 +266,8 @@ impl EventFields {
     /// Replaces an invalid field with a note, because a box never resends a rejected event.
     fn or_note<T>(&mut self, field: &str, parsed: Result<Option<T>, String>) -> Option<T> {
         parsed.unwrap_or_else(|reason| {
-            let note = format!("(left out: {reason})");
-            self.0.insert(field.to_owned(), note.into());
+            let placeholder = format!("(left out: {reason})");
+            self.0.insert(field.to_owned(), placeholder.into());
             None
         })
     }

@@ -90,7 +90,7 @@ pub(crate) async fn stream(
     let stop = context.stop.clone();
 
     let mut watcher = Watcher {
-        followed: client.map(|client| (client, context.services.feed.events(None))),
+        client_events: client.map(|client| (client, context.services.feed.events(None))),
         context,
         reader,
         catalog_revision: 0,
@@ -98,13 +98,15 @@ pub(crate) async fn stream(
         _guards: (permit, names::GaugeGuard::new(names::STREAMS, "api")),
     };
     // The first poll sets the baseline and is not a change.
-    let mut first = watcher.poll_changes().await;
-    first.changed.retain(|_| !first.events.is_empty());
+    let mut first_digest = watcher.poll_changes().await;
+    first_digest
+        .changed
+        .retain(|_| !first_digest.events.is_empty());
 
-    let later = stream::unfold(watcher, async |mut watcher| {
+    let updates = stream::unfold(watcher, async |mut watcher| {
         Some((watcher.next().await, watcher))
     });
-    let digests = stream::iter([first]).chain(later).map(|digest| {
+    let digests = stream::iter([first_digest]).chain(updates).map(|digest| {
         let data = serde_json::to_string(&digest).unwrap_or_default();
         let frame = sse::Event::default().retry(RETRY).event("digest");
         Ok::<_, Infallible>(frame.data(data))
@@ -117,7 +119,7 @@ pub(crate) async fn stream(
 struct Watcher {
     context: Context,
     reader: StreamPrincipal,
-    followed: Option<(String, EventStream)>,
+    client_events: Option<(String, EventStream)>,
     catalog_revision: u64,
     states: Option<Arc<ClusterTally>>,
     _guards: (Permit, names::GaugeGuard),
@@ -145,7 +147,7 @@ impl Watcher {
 
         let services = Arc::clone(&self.context.services);
         let mut events = Vec::new();
-        if let Some((client, feed)) = &mut self.followed {
+        if let Some((client, feed)) = &mut self.client_events {
             let (client_events, is_complete) = drain_client_events(feed, client);
             let client_events = stream::iter(client_events).map(|event| Frame {
                 id: String::new(),

@@ -94,7 +94,7 @@ pub(super) async fn get(State(context): State<Context>, scope: Scope) -> Result<
 }
 
 async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>, Refused> {
-    let tally = |query: &str, group_by: &str| {
+    let count_devices = |query: &str, group_by: &str| {
         let filter = Filter {
             query: Some(Query::parse(query).expect("built-in queries are valid")),
             ..Filter::default()
@@ -103,9 +103,11 @@ async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>
             .devices
             .count_devices(scope, filter, Some(group_by.to_owned()))
     };
-    let classes = |group_by| try_join_all(CLASSES.map(|(query, _)| tally(query, group_by)));
-    let places = try_join(classes("site"), classes("region"));
-    let ((sites, regions), reasons) = try_join(places, tally(DOWN_QUERY, "reason")).await?;
+    let count_classes =
+        |group_by| try_join_all(CLASSES.map(|(query, _)| count_devices(query, group_by)));
+    let location_counts = try_join(count_classes("site"), count_classes("region"));
+    let ((sites, regions), reasons) =
+        try_join(location_counts, count_devices(DOWN_QUERY, "reason")).await?;
 
     let mut devices = StateCounts::default();
     for ((_, counter), class_tally) in CLASSES.iter().zip(&sites) {
@@ -137,22 +139,22 @@ async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>
 /// Merges one grouped count for each of [`CLASSES`], and sorts the places by their share of devices
 /// that are down.
 fn worst_first(counts: &[ClusterTally]) -> Vec<PlaceCounts> {
-    let mut places = BTreeMap::<&str, StateCounts>::new();
+    let mut locations = BTreeMap::<&str, StateCounts>::new();
     for ((_, counter), class_tally) in CLASSES.iter().zip(counts) {
         for (name, count) in &class_tally.tally.values {
-            *counter(places.entry(name).or_default()) = *count;
+            *counter(locations.entry(name).or_default()) = *count;
         }
     }
 
-    let places = places.into_iter().map(|(name, devices)| PlaceCounts {
+    let locations = locations.into_iter().map(|(name, devices)| PlaceCounts {
         name: name.to_owned(),
         devices,
     });
-    let mut places: Vec<_> = places.collect();
-    places.sort_by_key(|PlaceCounts { devices, .. }| {
-        let down = devices.offline + devices.stale;
-        let millionths = down * 1_000_000 / (down + devices.online).max(1);
-        Reverse((millionths, down))
+    let mut locations: Vec<_> = locations.collect();
+    locations.sort_by_key(|PlaceCounts { devices, .. }| {
+        let down_count = devices.offline + devices.stale;
+        let down_ppm = down_count * 1_000_000 / (down_count + devices.online).max(1);
+        Reverse((down_ppm, down_count))
     });
-    places
+    locations
 }

@@ -39,16 +39,16 @@ pub fn waiting_router(
     };
 
     let describe_wait = Arc::new(describe_wait);
-    let readiness = Arc::clone(&describe_wait);
+    let describe_readiness = Arc::clone(&describe_wait);
     let readyz = async move || {
         let check = Check {
             name,
             ok: false,
-            detail: readiness(),
+            detail: describe_readiness(),
         };
         super::readiness_response(vec![check], Vec::new())
     };
-    let refuse = async move || Problem::new(kind).with_detail(describe_wait());
+    let reject_request = async move || Problem::new(kind).with_detail(describe_wait());
     let metrics = Arc::new(metrics);
     let metrics = async move || super::metrics_response(metrics());
 
@@ -56,6 +56,6 @@ pub fn waiting_router(
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .route("/{*path}", any(refuse));
+        .route("/{*path}", any(reject_request));
     layers::with_middleware(router, PolicyTable::default(), ListenerRole::Api, limits)
 }

@@ -78,17 +78,17 @@ fn change(entry: &Entry) -> Option<(Timestamp, Health)> {
 /// Gives each heartbeat the last change up to its time. A slightly later change counts too, unless the next heartbeat is nearer
 /// to it. `changes` are newest first.
 fn assign(changes: &[(Timestamp, Health)], times: &[Timestamp]) -> Vec<Health> {
-    let health = |(index, at): (usize, &Timestamp)| {
+    let health_at = |(index, at): (usize, &Timestamp)| {
         let next = times.get(index + 1).map_or(u64::MAX, |next| next.millis());
         let skew = SKEW_MILLIS.min(next.saturating_sub(at.millis()) / 2);
         let latest = at.millis().saturating_add(skew);
-        let later = changes.partition_point(|(changed, _)| changed.millis() > latest);
+        let newer_count = changes.partition_point(|(changed_at, _)| changed_at.millis() > latest);
         changes
-            .get(later)
-            .map(|(_, health)| health.clone())
+            .get(newer_count)
+            .map(|(_, health_at)| health_at.clone())
             .unwrap_or_default()
     };
-    times.iter().enumerate().map(health).collect()
+    times.iter().enumerate().map(health_at).collect()
 }
 
 #[cfg(test)]

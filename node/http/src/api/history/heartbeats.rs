@@ -61,7 +61,7 @@ pub(super) async fn list(
     let mut reader = HistoryReader::new(services);
     let result = reader.query(query).await?;
 
-    let has_history = !result.samples.is_empty() || parameters.one("cursor").is_some();
+    let has_history = !result.samples.is_empty() || parameters.first_value("cursor").is_some();
     subject
         .ensure_exists(services, has_history, &reader.gaps)
         .await?;
@@ -108,7 +108,7 @@ pub(super) async fn daily(
     let services = &context.services;
     let range = input::range(&parameters, services.clock.shared(), 30 * DAY)?;
     let zone = input::zone(&parameters)?;
-    let runs = match zone {
+    let segments = match zone {
         Some(_) => input::split_into_steps(&parameters, range, DAY)?.1,
         None => vec![(input::aligned(range, DAY), DAY)],
     };
@@ -120,7 +120,7 @@ pub(super) async fn daily(
         &mut result,
         std::slice::from_ref(&subject.target),
         &[],
-        &runs,
+        &segments,
     )
     .await?;
     let buckets = result.buckets;

@@ -181,15 +181,15 @@ pub(super) fn split_into_steps(
         return Err(Problem::invalid("query:step", "out-of-range", detail));
     }
 
-    let runs = match zone(parameters)? {
+    let segments = match zone(parameters)? {
         Some(zone) => steps::local(&zone, range, step),
         None => vec![(aligned(range, step), step)],
     };
     let full_range = TimeRange {
-        from: runs.first().map_or(range.from, |(first, _)| first.from),
-        to: runs.last().map_or(range.to, |(last, _)| last.to),
+        from: segments.first().map_or(range.from, |(first, _)| first.from),
+        to: segments.last().map_or(range.to, |(last, _)| last.to),
     };
-    Ok((full_range, runs))
+    Ok((full_range, segments))
 }
 
 /// Parses all `metric` parameters.

@@ -74,7 +74,7 @@ pub(super) async fn of_device(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let services = &context.services;
-    let at = moment(&parameters, services.clock.shared())?;
+    let at = parse_point_in_time(&parameters, services.clock.shared())?;
     let view = services.devices.get(&subject.id).await?;
 
     let query = Query::FirstChanges {
@@ -126,7 +126,7 @@ pub(super) async fn of_fleet(
 ) -> Result<Response, Problem> {
     let services = &context.services;
     let filter = parse_device_filter(&parameters, &services.catalog)?;
-    let at = moment(&parameters, services.clock.shared())?;
+    let at = parse_point_in_time(&parameters, services.clock.shared())?;
     let limit = parameters.limit()?;
 
     let options: PastStateParams = parameters.parse()?;
@@ -199,30 +199,31 @@ pub(super) async fn outages(
     let filter = parse_device_filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, now, DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
-    let (range, runs) = input::split_into_steps(&parameters, range, step)?;
+    let (range, segments) = input::split_into_steps(&parameters, range, step)?;
 
-    let mut results: Vec<_> = runs
+    let mut results: Vec<_> = segments
         .into_iter()
-        .map(|run| (run, QueryResult::default()))
+        .map(|segment| (segment, QueryResult::default()))
         .collect();
     let mut reader = HistoryReader::new(services);
-    let mut offline = 0;
+    let mut offline_count = 0;
     if let Some(fleet) = whole_fleet(services, &scope, &filter).await? {
-        offline = fleet.offline;
+        offline_count = fleet.offline;
         add_outages(&mut reader, &mut results, fleet.devices).await?;
     } else {
         let mut pager = DevicePager::bounded(services, filter, &scope).await?;
         while let Some(devices) = pager.next(services, &scope).await? {
             let is_offline = |view: &&DeviceView| view.record.presence == Presence::Offline;
-            offline += devices.iter().filter(is_offline).count() as u64;
+            offline_count += devices.iter().filter(is_offline).count() as u64;
             let devices = Devices::Named(targets(&devices, &scope));
             add_outages(&mut reader, &mut results, devices).await?;
         }
     }
 
-    let runs = results.iter();
-    let points = runs
-        .flat_map(|((range, step), changes)| reconstruct_outages(changes, offline, *range, *step));
+    let segments = results.iter();
+    let points = segments.flat_map(|((range, step), changes)| {
+        reconstruct_outages(changes, offline_count, *range, *step)
+    });
     let mut points: Vec<_> = points.collect();
     points.retain(|point| point.at.0 <= now);
 
@@ -284,7 +285,7 @@ fn reconstruct_outages(
     points
 }
 
-fn moment(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem> {
+fn parse_point_in_time(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem> {
     let query: PointInTimeParams = parameters.parse()?;
     Ok(input::time(parameters, ("at", query.at.as_deref()), now)?
         .unwrap_or(now)

@@ -73,8 +73,8 @@ pub(super) async fn of_device(
     let mut reader = HistoryReader::new(services);
     let mut result = QueryResult::default();
     let range = if let Some(step) = step {
-        let (range, runs) = input::split_into_steps(&parameters, range, step)?;
-        add_runs(&mut reader, &mut result, &devices, &metrics, &runs).await?;
+        let (range, segments) = input::split_into_steps(&parameters, range, step)?;
+        add_runs(&mut reader, &mut result, &devices, &metrics, &segments).await?;
         range
     } else {
         let query = Query::Samples {
@@ -259,9 +259,9 @@ pub(super) async fn add_runs(
     result: &mut QueryResult,
     devices: &[Target],
     metrics: &[String],
-    runs: &[Run],
+    segments: &[Run],
 ) -> Result<(), Problem> {
-    for (range, step) in runs {
+    for (range, step) in segments {
         let query = aggregate_query(devices.to_vec(), metrics.to_vec(), *range, *step);
         result.merge(reader.query(query.clone()).await?, &query);
     }

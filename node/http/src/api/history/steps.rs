@@ -18,8 +18,8 @@ pub(super) fn local(zone: &Zone, range: TimeRange, step: u64) -> Vec<Run> {
     } else {
         0
     };
-    let local = zone.local(range.from).millis();
-    let elapsed = local.saturating_sub(origin) % step;
+    let local_millis = zone.local(range.from).millis();
+    let elapsed = local_millis.saturating_sub(origin) % step;
     if !step.is_multiple_of(DAY) {
         let from = range.from.millis().saturating_sub(elapsed);
         let to = from + (range.to.millis() - from).next_multiple_of(step);
@@ -27,22 +27,22 @@ pub(super) fn local(zone: &Zone, range: TimeRange, step: u64) -> Vec<Run> {
         return vec![(TimeRange { from, to }, step)];
     }
 
-    let mut local = local - elapsed;
-    let mut runs = Vec::<Run>::new();
-    let mut from = zone.instant(Timestamp::from_millis(local));
+    let mut local_millis = local_millis - elapsed;
+    let mut segments = Vec::<Run>::new();
+    let mut from = zone.instant(Timestamp::from_millis(local_millis));
     while from < range.to {
-        local += step;
-        let to = zone.instant(Timestamp::from_millis(local));
+        local_millis += step;
+        let to = zone.instant(Timestamp::from_millis(local_millis));
         let length = to.millis().saturating_sub(from.millis());
-        match runs.last_mut() {
-            Some((run, step)) if *step == length => run.to = to,
+        match segments.last_mut() {
+            Some((last_range, step)) if *step == length => last_range.to = to,
             // Samoa once skipped a whole day.
             _ if length == 0 => {},
-            _ => runs.push((TimeRange { from, to }, length)),
+            _ => segments.push((TimeRange { from, to }, length)),
         }
         from = to;
     }
-    runs
+    segments
 }
 
 #[cfg(test)]

@@ -45,22 +45,23 @@ pub(crate) fn time(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp>
 
     let text = text.trim();
     let now = now.millis();
-    let after_now = text.split_at_checked(3);
-    let after_now = after_now.filter(|(prefix, _)| prefix.eq_ignore_ascii_case("now"));
-    let millis = if let Some((_, rest)) = after_now {
+    let now_prefix_split = text.split_at_checked(3);
+    let now_prefix_split =
+        now_prefix_split.filter(|(prefix, _)| prefix.eq_ignore_ascii_case("now"));
+    let millis = if let Some((_, rest)) = now_prefix_split {
         match rest.split_at_checked(1) {
             None if rest.is_empty() => now,
-            Some(("-", ago)) => now.saturating_sub(span(ago)?),
+            Some(("-", past_offset)) => now.saturating_sub(span(past_offset)?),
             // An unescaped plus is decoded as a space.
-            Some(("+" | " ", ahead)) => now + span(ahead)?,
+            Some(("+" | " ", future_offset)) => now + span(future_offset)?,
             Some(_) | None => return None,
         }
     } else if text.eq_ignore_ascii_case("today") {
         midnight(0)
     } else if text.eq_ignore_ascii_case("yesterday") {
         midnight(1)
-    } else if let Some(ago) = span(text.strip_prefix('-').unwrap_or(text)) {
-        now.saturating_sub(ago)
+    } else if let Some(past_offset) = span(text.strip_prefix('-').unwrap_or(text)) {
+        now.saturating_sub(past_offset)
     } else if let Some(millis) = parse_unix_time(text) {
         millis
     } else if Timestamp::is_local_text(text) {

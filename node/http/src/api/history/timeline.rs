@@ -81,7 +81,7 @@ pub(super) async fn list(
     parameters.reject_repeats_except(&["kind"])?;
     let services = &context.services;
     let mut range: TimeRange = input::range(&parameters, services.clock.shared(), u64::MAX)?;
-    if parameters.one("to").is_none() {
+    if parameters.first_value("to").is_none() {
         // Include the events of a device whose clock is ahead.
         range.to = Timestamp::from_millis(u64::MAX);
     }
@@ -130,8 +130,8 @@ fn kinds(parameters: &Parameters) -> Result<Vec<Kind>, Problem> {
     let query: Kinds = parameters.parse()?;
     let names = query.kind.iter().flat_map(|names| names.split(','));
     let kinds = names.map(|name| {
-        let mut all = Kind::ALL.into_iter();
-        let kind = all.find(|kind| kind.as_str().eq_ignore_ascii_case(name.trim()));
+        let mut all_kinds = Kind::ALL.into_iter();
+        let kind = all_kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(name.trim()));
         kind.ok_or_else(|| {
             let detail = format!(
                 "the kind must be one of {}",

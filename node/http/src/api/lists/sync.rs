@@ -124,7 +124,7 @@ pub(super) async fn sync(
         Some("False") => false,
         _ => parameters.flag("force_full")?,
     };
-    let is_incremental = !is_forced && before.continues(&source, since);
+    let is_incremental = !is_forced && before.can_resume_from(&source, since);
     let (diff, summary) = lists
         .diff(&list, is_incremental.then_some(since), source.model.clone())
         .await?;
@@ -187,11 +187,11 @@ async fn resolve_device(
     let scope = if own_id.is_some() {
         AccessScope::Everything
     } else {
-        auth.reach(Area::Enrollments, Verb::Read)?
+        auth.require_scope(Area::Enrollments, Verb::Read)?
     };
 
     let requested_id = parameters
-        .one("device_id")
+        .first_value("device_id")
         .or_else(|| headers.get("x-device-id")?.to_str().ok());
     let requested_id = requested_id.or_else(|| own_id.map(DeviceId::as_str));
     let requested_id = requested_id.ok_or_else(|| {
@@ -245,19 +245,19 @@ impl Additions {
 
     /// Builds the response body. If a later chunk fails, the connection aborts and the JSON is
     /// incomplete.
-    fn into_body(self, first: Vec<u8>) -> Body {
+    fn into_body(self, first_chunk: Vec<u8>) -> Body {
         if self.ids.len() == 0 {
-            return first.into();
+            return first_chunk.into();
         }
-        let rest = stream::try_unfold(self, |mut this| async move {
-            if this.ids.len() == 0 {
+        let rest = stream::try_unfold(self, |mut additions| async move {
+            if additions.ids.len() == 0 {
                 return Ok(None);
             }
-            match this.next_chunk().await {
-                Ok(chunk) => Ok(Some((chunk, this))),
+            match additions.next_chunk().await {
+                Ok(chunk) => Ok(Some((chunk, additions))),
                 Err(problem) => Err(io::Error::other(problem.kind.title())),
             }
         });
-        Body::from_stream(stream::iter([Ok(first)]).chain(rest))
+        Body::from_stream(stream::iter([Ok(first_chunk)]).chain(rest))
     }
 }

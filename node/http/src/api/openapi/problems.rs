@@ -156,6 +156,6 @@ pub(crate) async fn explain(Path(slug): Path<String>) -> Result<Response, Proble
         .ok_or_else(|| Problem::not_found("problem", &slug))?;
     let title = kind.title();
     let status = kind.status();
-    let advice = kind.advice();
-    Ok(format!("{title} ({status})\n\n{advice}\n").into_response())
+    let hint = kind.recovery_hint();
+    Ok(format!("{title} ({status})\n\n{hint}\n").into_response())
 }

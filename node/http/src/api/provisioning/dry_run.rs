@@ -128,12 +128,12 @@ pub(crate) async fn attempt(
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<TemplateTestResult>), Problem> {
     let attempt: Attempt = body::parse_body(&headers, &body)?;
-    let mut found = None;
+    let mut stored_template = None;
     context.services.catalog.read(|catalog| {
         let template = catalog.get(Resource::Template, &name);
-        found = template.and_then(|template| Template::from_resource(template));
+        stored_template = template.and_then(|template| Template::from_resource(template));
     });
-    let template = found.ok_or_else(|| Problem::not_found("template", name.as_str()))?;
+    let template = stored_template.ok_or_else(|| Problem::not_found("template", name.as_str()))?;
 
     let issuer = &context.services.issuer;
     // The route checks only the permission on templates.

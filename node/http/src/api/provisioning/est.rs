@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Vec<Route> {
         let path = |operation| format!("{prefix}/{operation}");
         let no_attributes = async || StatusCode::NO_CONTENT;
         [
-            Route::undocumented(Method::GET, &path("cacerts"), authorities, read),
+            Route::undocumented(Method::GET, &path("cacerts"), ca_certificates, read),
             Route::undocumented(Method::GET, &path("csrattrs"), no_attributes, read),
             Route::undocumented(Method::POST, &path("simpleenroll"), sign, write),
             Route::undocumented(Method::POST, &path("simplereenroll"), sign, write),
@@ -54,11 +54,11 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// Returns the CAs that devices should trust.
-async fn authorities(
+async fn ca_certificates(
     State(context): State<Context>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let cas = context.services.issuer.authorities();
+    let cas = context.services.issuer.ca_certificates();
     Ok(bundle(&headers, &cas, "application/pkcs7-mime"))
 }
 
@@ -94,17 +94,19 @@ async fn try_sign(
     };
     let credential = enrolment.authenticate(&Scope(scope))?;
 
-    let csr = SigningRequest::read(&body).map_err(|error| bad(error.to_string()))?;
+    let csr = SigningRequest::read(&body).map_err(|error| bad_request(error.to_string()))?;
     let device = csr.common_name().unwrap_or_default();
     let device = DeviceId::parse(device).map_err(|error| {
-        bad(format!(
+        bad_request(format!(
             "the common name of the CSR must be the device ID: {error}"
         ))
     })?;
     enrolment.device = Some(device.clone());
 
     let ca = label.map(|Path(label)| Name::parse(&label));
-    let ca = ca.transpose().map_err(|error| bad(error.to_string()))?;
+    let ca = ca
+        .transpose()
+        .map_err(|error| bad_request(error.to_string()))?;
     // A bootstrap client requests an ID other than its own, and may select only a device CA.
     let request = EnrolmentRequest {
         device,
@@ -161,7 +163,7 @@ fn bundle(
     (headers, body).into_response()
 }
 
-fn bad(detail: String) -> Problem {
+fn bad_request(detail: String) -> Problem {
     Problem::new(Kind::InvalidRequest).with_detail(detail)
 }
 

@@ -154,7 +154,7 @@ pub(crate) async fn issue(
 
     // Before signing: a later failure would lose the key of a valid certificate.
     let chain = issuer.server_chain().await?;
-    let cas = issuer.authorities();
+    let cas = issuer.ca_certificates();
     let request = EnrolmentRequest {
         device: id,
         source: CertificateSource::New {

@@ -191,7 +191,7 @@ async fn provision(
 
     let config = configurations::initial_configuration(&context.services, &device).await;
     let issuer = &context.services.issuer;
-    let ca_chain: String = issuer.authorities().iter().map(pem).collect();
+    let ca_chain: String = issuer.ca_certificates().iter().map(pem).collect();
     let path = format!("/api/v1/devices/{device}");
     let host = headers
         .get(header::HOST)

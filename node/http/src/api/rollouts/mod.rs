@@ -237,8 +237,8 @@ async fn control_rollout(
 }
 
 fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
-    let found = read(context, |catalog| catalog.rollout(name));
-    let mut rollout = found.ok_or_else(|| Problem::not_found("rollout", name.as_str()))?;
+    let stored_rollout = read(context, |catalog| catalog.rollout(name));
+    let mut rollout = stored_rollout.ok_or_else(|| Problem::not_found("rollout", name.as_str()))?;
     rollout.blocker = rollout
         .files
         .blocker(&context.services.cluster.0.artifacts.availability());

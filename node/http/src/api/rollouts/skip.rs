@@ -24,11 +24,11 @@ pub(super) async fn cancel_absent(context: &Context, rollout: &Rollout) -> Resul
 
     loop {
         let page = executions.list(listing.clone()).await?;
-        let absent = page
+        let absent_executions = page
             .executions
             .iter()
             .filter(|execution| execution.code.as_deref() == Some(ABSENT));
-        let cancellations = absent.map(|execution| {
+        let cancellations = absent_executions.map(|execution| {
             let request = Request::Cancel {
                 source: execution.key.source.clone(),
                 force: false,

@@ -340,10 +340,10 @@ fn find_state(history: History, version: u64) -> Result<JsonObject, Problem> {
         return Ok(JsonObject::default());
     }
 
-    let found = revisions
+    let matching_revision = revisions
         .into_iter()
         .find(|revision| revision.version == version);
-    found.map(|revision| revision.desired).ok_or_else(|| {
+    matching_revision.map(|revision| revision.desired).ok_or_else(|| {
         Problem::new(Kind::NotFound).with_detail(format!(
             "version {version} is not in the history of this shadow: `umbel ctl shadow history` lists the versions that you can restore"
         ))

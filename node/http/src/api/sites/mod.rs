@@ -62,7 +62,7 @@ async fn handle_exchange(
     let fetches_jobs = headers.contains_key(JOBS_HEADER);
     let mut stop = context.stop.clone();
     tokio::select! {
-        answer = site_links(&context)?.answer(&name, secret, &body, fetches_jobs) => Ok(answer?),
+        answer = site_links(&context)?.handle_site_request(&name, secret, &body, fetches_jobs) => Ok(answer?),
         // A long poll would delay shutdown, and every call can be retried.
         Ok(_) = stop.wait_for(|is_stopping| *is_stopping) => Err(Problem::new(Kind::Stopping)),
     }

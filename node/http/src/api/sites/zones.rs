@@ -80,8 +80,8 @@ pub(crate) async fn list(
         site = resource.and_then(|site| serde_json::from_str(&site.spec).ok());
     });
 
-    let scope = Scope(auth.reach(Area::Devices, Verb::Read)?);
-    let count = |presences| {
+    let scope = Scope(auth.require_scope(Area::Devices, Verb::Read)?);
+    let count_by_zone = |presences| {
         let filter = Filter {
             site: Some(name.clone()),
             presences,
@@ -92,18 +92,18 @@ pub(crate) async fn list(
             .devices
             .count_devices(&scope, filter, Some("zone".to_owned()))
     };
-    let all = count(Vec::new()).await?;
-    let online = count(vec![Presence::Online]).await?;
+    let total_counts = count_by_zone(Vec::new()).await?;
+    let online_counts = count_by_zone(vec![Presence::Online]).await?;
 
-    if !(all.missing.is_empty() && online.missing.is_empty()) {
+    if !(total_counts.missing.is_empty() && online_counts.missing.is_empty()) {
         return Err(Refused::Unavailable.into());
     }
-    if site.is_none() && all.tally.count == 0 {
+    if site.is_none() && total_counts.tally.count == 0 {
         return Err(Problem::not_found("site", &name));
     }
 
-    let defined = site.into_iter().flat_map(|site| site.zones);
-    let mut zones: BTreeMap<_, _> = defined
+    let defined_zones = site.into_iter().flat_map(|site| site.zones);
+    let mut zones: BTreeMap<_, _> = defined_zones
         .map(|zone| {
             (
                 zone.name.clone(),
@@ -114,16 +114,21 @@ pub(crate) async fn list(
             )
         })
         .collect();
-    for (name, devices) in all.tally.values {
+    for (name, devices) in total_counts.tally.values {
         let zone = zones.entry(name.clone()).or_default();
-        zone.online = online.tally.values.get(&name).copied().unwrap_or_default();
+        zone.online = online_counts
+            .tally
+            .values
+            .get(&name)
+            .copied()
+            .unwrap_or_default();
         zone.device_count = devices;
         zone.name = name;
     }
 
     Ok(Json(ZoneCounts {
         items: zones.into_values().collect(),
-        device_count: all.tally.count,
-        without: all.tally.without,
+        device_count: total_counts.tally.count,
+        without: total_counts.tally.without,
     }))
 }

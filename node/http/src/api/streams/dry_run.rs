@@ -148,14 +148,14 @@ pub(super) async fn attempt(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<StreamTried>), Problem> {
-    let trial: StreamTrial = body::parse_body(&headers, &body)?;
-    let found = context
+    let request: StreamTrial = body::parse_body(&headers, &body)?;
+    let stored_stream = context
         .services
         .catalog
         .read(|catalog| catalog.stream(&name));
-    let stream = found.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
+    let stream = stored_stream.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
 
-    let result = match trial.message(&stream, context.services.clock.wall()) {
+    let result = match request.message(&stream, context.services.clock.wall()) {
         Ok(message) if name.as_str() == F2_SENSORS => {
             decode_frame(&context, &principal, &stream, &message).await?
         },

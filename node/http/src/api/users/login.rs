@@ -178,12 +178,12 @@ pub(crate) async fn me(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
 ) -> Json<Me> {
-    let mut me = Me::new(&auth.principal, auth.csrf.as_deref(), auth.expires_at);
+    let mut identity = Me::new(&auth.principal, auth.csrf.as_deref(), auth.expires_at);
     if auth.principal.auth_method == AuthMethod::Local {
         let file = context.gatekeeper.key_file();
-        me.key_file = file.and_then(|file| Some(file.to_str()?.to_owned()));
+        identity.key_file = file.and_then(|file| Some(file.to_str()?.to_owned()));
     }
-    Json(me)
+    Json(identity)
 }
 
 /// Change your password.

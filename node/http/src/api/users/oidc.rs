@@ -125,7 +125,7 @@ pub(crate) async fn callback(
     let mut response = result.unwrap_or_else(IntoResponse::into_response);
     // The login cookie is single-use.
     let headers = response.headers_mut();
-    let clear_cookie = parameters.one("state").and_then(LoginCookie::clear);
+    let clear_cookie = parameters.first_value("state").and_then(LoginCookie::clear);
     headers.extend(clear_cookie.map(|cookie| (header::SET_COOKIE, cookie)));
     response
 }

@@ -65,7 +65,11 @@ async fn register(
     let id = certificate_id(&certificate);
     let name = id.to_string();
     let arn = call.arn("cacert", &id.to_string());
-    let is_trusted = call.services.issuer.authorities().contains(&certificate);
+    let is_trusted = call
+        .services
+        .issuer
+        .ca_certificates()
+        .contains(&certificate);
     if is_trusted || is_known(&call, id) {
         let reason = "The CA certificate is already registered";
         return Err(AwsError::exists(reason, name, arn));

@@ -174,8 +174,8 @@ async fn list(call: Call, parameters: Parameters, _access: CaAccess) -> Result<R
     let paging = MarkerPaging::read(&parameters)?;
     let template_filter = parameters.get("templateName");
 
-    let mut all = all(&call);
-    all.retain(|ca| {
+    let mut cas = all(&call);
+    cas.retain(|ca| {
         let template = &ca.spec.first_connect.template;
         let template_name = match template {
             Some(JitTemplate::Named(name)) => Some(name.as_str()),
@@ -184,8 +184,8 @@ async fn list(call: Call, parameters: Parameters, _access: CaAccess) -> Result<R
         template_filter.is_none() || template_filter == template_name
     });
 
-    let (all, next) = paging.page(all, |ca| ca.id, |ca| ca.created_at(&call));
-    let summaries = all.iter().map(|ca| ca.summary(&call));
+    let (cas, next) = paging.page(cas, |ca| ca.id, |ca| ca.created_at(&call));
+    let summaries = cas.iter().map(|ca| ca.summary(&call));
     let summaries: Vec<_> = summaries.collect();
     Ok(json_response(
         json!({ "certificates": summaries, "nextMarker": next }),
@@ -344,8 +344,8 @@ pub(crate) fn is_known(call: &Call, id: CertificateId) -> bool {
 
 fn find_ca(call: &Call, id: &str) -> Result<CatalogCa, AwsError> {
     let ca_id = id_of(id)?;
-    let found = all(call).into_iter().find(|ca| ca.id == ca_id);
-    found.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
+    let matching_ca = all(call).into_iter().find(|ca| ca.id == ca_id);
+    matching_ca.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
 }
 
 /// Returns the catalog name of the CA with this certificate ID.

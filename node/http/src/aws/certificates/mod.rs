@@ -343,7 +343,7 @@ pub(super) async fn page(
             .by_age(scope, filter, request)
             .await
             .map_err(refused)?;
-        let next = page.next.map(|(made_at, id)| marker(made_at, &id));
+        let next = page.next.map(|(created_at, id)| marker(created_at, &id));
         Ok((page.certificates, next))
     } else {
         let page = certificates.list(scope, filter, after.map(|(_, id)| id), limit);

@@ -171,17 +171,19 @@ fn query_fields(query: Option<&str>) -> Value {
 async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     let (name, group) = GROUPS.require(&call, &name)?;
     let ancestors = read(&call, |catalog| catalog.group_ancestors(&name));
-    let from_root = ancestors
+    let ancestor_summaries = ancestors
         .iter()
         .rev()
         .map(|name| group_summary(&call, name));
-    let from_root: Vec<_> = from_root.collect();
+    let ancestor_summaries: Vec<_> = ancestor_summaries.collect();
 
     let query = Group::from_resource(&group).query;
     let spec = spec_fields(&group);
     let attributes = spec_field(&spec, "attributes");
     // Terraform reads an empty payload as a block that its configuration lacks.
-    let has_attributes = attributes.as_object().is_some_and(|all| !all.is_empty());
+    let has_attributes = attributes
+        .as_object()
+        .is_some_and(|entries| !entries.is_empty());
 
     let description = json!({
         "thingGroupName": name.as_str(),
@@ -194,7 +196,7 @@ async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsErr
         },
         "thingGroupMetadata": {
             "parentGroupName": ancestors.first().map(Name::as_str),
-            "rootToParentThingGroups": Some(&from_root).filter(|all| !all.is_empty()),
+            "rootToParentThingGroups": Some(&ancestor_summaries).filter(|all| !all.is_empty()),
             "creationDate": GROUPS.created_at(&call, &name, &group).seconds(),
         },
         "status": query.as_ref().map(|_| "ACTIVE"),

@@ -226,7 +226,9 @@ async fn delete(
     };
 
     let no_change = match request_execution(&device, request).await {
-        Err(error) if error.is(Exception::ResourceNotFound) => Some(Extension(Change::Nothing)),
+        Err(error) if error.is_exception(Exception::ResourceNotFound) => {
+            Some(Extension(Change::Nothing))
+        },
         deleted => deleted.map(|_| None)?,
     };
     Ok((

@@ -82,7 +82,7 @@ enum Operand {
 }
 
 impl TypedValue {
-    fn plain(&self) -> Option<(Type, Value)> {
+    fn type_and_value(&self) -> Option<(Type, Value)> {
         Some(match self {
             Self::Text(text) => (Type::String, text.as_str().into()),
             Self::Flag(flag) => (Type::Boolean, (*flag).into()),
@@ -108,7 +108,7 @@ impl Parameter {
             .or_else(|| self.fallback())
             .ok_or_else(|| invalid("is missing"))?;
         let well_typed = typed
-            .plain()
+            .type_and_value()
             .filter(|(actual, _)| self.r#type.is_none_or(|expected| expected == *actual));
         let (_, value) = well_typed.ok_or_else(|| invalid("has the wrong type"))?;
 
@@ -126,7 +126,7 @@ impl Parameter {
 impl Condition {
     /// Returns `None` if the operator, operand and value are incompatible.
     fn holds(&self, value: &Value) -> Option<bool> {
-        let order = || {
+        let compare_to_operand = || {
             let Operand::Number(other) = &self.operand else {
                 return None;
             };
@@ -136,12 +136,12 @@ impl Condition {
         match self.comparison_operator {
             Operator::Equals | Operator::InSet | Operator::InRange => self.operand.has(value),
             Operator::NotEquals | Operator::NotInSet | Operator::NotInRange => {
-                self.operand.has(value).map(|has| !has)
+                self.operand.has(value).map(|is_match| !is_match)
             },
-            Operator::LessThan => order().map(Ordering::is_lt),
-            Operator::LessThanEquals => order().map(Ordering::is_le),
-            Operator::GreaterThan => order().map(Ordering::is_gt),
-            Operator::GreaterThanEquals => order().map(Ordering::is_ge),
+            Operator::LessThan => compare_to_operand().map(Ordering::is_lt),
+            Operator::LessThanEquals => compare_to_operand().map(Ordering::is_le),
+            Operator::GreaterThan => compare_to_operand().map(Ordering::is_gt),
+            Operator::GreaterThanEquals => compare_to_operand().map(Ordering::is_ge),
         }
     }
 }
@@ -152,8 +152,8 @@ impl Operand {
             Self::String(text) => value.as_str()? == text,
             Self::Strings(texts) => texts.contains(&value.as_str()?.to_owned()),
             Self::Number(number) => compare(value, number)?.is_eq(),
-            Self::Numbers(numbers) => numbers.iter().try_fold(false, |has, candidate| {
-                Some(has || compare(value, candidate)?.is_eq())
+            Self::Numbers(numbers) => numbers.iter().try_fold(false, |is_match, candidate| {
+                Some(is_match || compare(value, candidate)?.is_eq())
             })?,
             Self::NumberRange { min, max } => {
                 compare(value, min)?.is_ge() && compare(value, max)?.is_le()

@@ -160,10 +160,12 @@ impl Filler {
     }
 
     fn text(&mut self, text: &str) -> Result<Value, String> {
-        let mut pieces = text.split(OPENING);
-        let mut output = pieces.next().unwrap_or_default().to_owned();
-        for piece in pieces {
-            let (name, rest) = piece.split_once('}').ok_or("a placeholder is not closed")?;
+        let mut parts = text.split(OPENING);
+        let mut output = parts.next().unwrap_or_default().to_owned();
+        for fragment in parts {
+            let (name, rest) = fragment
+                .split_once('}')
+                .ok_or("a placeholder is not closed")?;
             let value = self.values.get(name);
             let value = value.ok_or_else(|| format!("{name} is not among mandatoryParameters"))?;
 

@@ -135,7 +135,7 @@ async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> 
         .change(&call, &parse_name(&id)?, Verb::Delete, None)
         .await
     {
-        Err(error) if !error.is(Exception::ResourceNotFound) => Err(error),
+        Err(error) if !error.is_exception(Exception::ResourceNotFound) => Err(error),
         Ok(_) | Err(_) => Ok(json_response(json!({}))),
     }
 }

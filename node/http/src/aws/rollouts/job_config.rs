@@ -131,9 +131,9 @@ impl Rate {
                 base_rate_per_minute: growth.start,
                 increment_factor: growth.factor,
                 rate_increase_criteria: if growth.by_success {
-                    RateIncreaseCriteria::NumberOfSucceededThings(growth.every)
+                    RateIncreaseCriteria::NumberOfSucceededThings(growth.devices_per_step)
                 } else {
-                    RateIncreaseCriteria::NumberOfNotifiedThings(growth.every)
+                    RateIncreaseCriteria::NumberOfNotifiedThings(growth.devices_per_step)
                 },
             }),
         }
@@ -141,13 +141,15 @@ impl Rate {
 
     fn spec(&self) -> Value {
         let growth = self.exponential_rate.as_ref().map(|growth| {
-            let (every, counter) = match growth.rate_increase_criteria {
-                RateIncreaseCriteria::NumberOfNotifiedThings(every) => (every, "released"),
-                RateIncreaseCriteria::NumberOfSucceededThings(every) => (every, "succeeded"),
+            let (threshold, counter) = match growth.rate_increase_criteria {
+                RateIncreaseCriteria::NumberOfNotifiedThings(threshold) => (threshold, "released"),
+                RateIncreaseCriteria::NumberOfSucceededThings(threshold) => {
+                    (threshold, "succeeded")
+                },
             };
             let start = growth.base_rate_per_minute;
             let factor = growth.increment_factor;
-            json!({ "start": start, "factor": factor, "every": every, "of": counter })
+            json!({ "start": start, "factor": factor, "every": threshold, "of": counter })
         });
         json!({ "per_minute": self.maximum_per_minute.unwrap_or(PER_MINUTE), "exponential": growth })
     }

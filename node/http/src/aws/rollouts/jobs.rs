@@ -364,7 +364,7 @@ async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Resp
             )
             .await
         {
-            Err(error) if error.is(Exception::VersionConflict) => {},
+            Err(error) if error.is_exception(Exception::VersionConflict) => {},
             result => return result,
         }
     }

@@ -33,11 +33,11 @@ pub(crate) fn validate_tags(tags: &[Tag]) -> Result<Tags, AwsError> {
 }
 
 fn check(tags: &Tags) -> Result<(), AwsError> {
-    let fits = |(key, value): (&String, &Value)| {
+    let is_within_limits = |(key, value): (&String, &Value)| {
         (1..=KEY_CHARS_MAX).contains(&key.chars().count())
             && value.as_str().unwrap_or_default().chars().count() <= VALUE_CHARS_MAX
     };
-    if tags.len() <= TAGS_MAX && tags.iter().all(fits) {
+    if tags.len() <= TAGS_MAX && tags.iter().all(is_within_limits) {
         return Ok(());
     }
     Err(AwsError::invalid(format!(

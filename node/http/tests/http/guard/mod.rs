@@ -504,7 +504,7 @@ async fn plaintext_listener_restricts_remote_callers_and_rejects_their_secrets()
     let people = Arc::new(MockAuthenticator::default());
     let (_stop, stopped) = watch::channel(false);
     let gatekeeper = Arc::<MockAuthenticator>::clone(&people);
-    let guard = Guard::plain(gatekeeper);
+    let guard = Guard::without_tls(gatekeeper);
     let node = TestNode::new().await;
     let plain = router(
         Arc::clone(&node.services),

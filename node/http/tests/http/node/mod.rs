@@ -100,7 +100,7 @@ impl TestNode {
                 assert!(self.ledger.release_one());
                 sleep(STEP).await;
             }
-            assert!(self.ledger.held() > 0);
+            assert!(self.ledger.held_proposal_count() > 0);
             self.ledger.release();
         };
         tokio::join!(rival, request, commit).1

@@ -200,7 +200,7 @@ fn identity(
     let access = AccessControl::new(settings, Arc::clone(clock), Arc::clone(&passwords));
     let trusted = load_certificates(&folder.join("ca.pem")).expect("the CA");
     access
-        .authorities()
+        .client_ca_store()
         .replace(&trusted, &[])
         .expect("a valid CA");
     (Arc::new(access), passwords)

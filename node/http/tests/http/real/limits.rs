@@ -14,7 +14,10 @@ async fn full_disk_rejects_writes_and_allows_reads() {
     world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
-    world.node.ledger.refuse(Some(ProposeError::StorageFull));
+    world
+        .node
+        .ledger
+        .inject_error(Some(ProposeError::StorageFull));
     let refused = world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":2}}"#)
         .await;
@@ -32,7 +35,7 @@ async fn full_disk_rejects_writes_and_allows_reads() {
         "ServiceUnavailableException"
     );
     assert_eq!(world.get(uri).await.json()["desired"], json!({"a": 1}));
-    world.node.ledger.refuse(None);
+    world.node.ledger.inject_error(None);
     assert_eq!(
         world
             .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":2}}"#)
@@ -58,7 +61,7 @@ async fn too_many_requests_of_one_device_are_429() {
         answer.status
     }));
     let release_audit_entries = async {
-        while world.node.ledger.held() < 102 {
+        while world.node.ledger.held_proposal_count() < 102 {
             tokio::task::yield_now().await;
         }
         for _ in 0..102 {

@@ -44,7 +44,7 @@ impl Connections {
             return self.admit_to_cluster(client, &publish.topic, publish.qos, waited);
         }
 
-        let this = Arc::clone(self);
+        let connections = Arc::clone(self);
         let client = client.clone();
         let topic = publish.topic.clone();
         let qos = publish.qos;
@@ -55,9 +55,9 @@ impl Connections {
             if let Some(broadcast) = broadcast {
                 broadcast.outcome().await;
             }
-            match this.admit_to_cluster(&client, &topic, qos, waited) {
+            match connections.admit_to_cluster(&client, &topic, qos, waited) {
                 PublishTurn::Now(admission) => admission,
-                PublishTurn::Later(turn) => turn.await,
+                PublishTurn::Later(pending_admission) => pending_admission.await,
             }
         }))
     }
@@ -105,7 +105,7 @@ impl Connections {
                 Some(execution) => routing.and(execution),
                 None => routing,
             };
-            return pending.holding(admission);
+            return pending.hold_admission(admission);
         };
 
         let publish_request = ShadowRequestSource::of(&message);
@@ -116,12 +116,12 @@ impl Connections {
         if admission.is_rejected {
             self.reject_shadow_request(&device, &request, &publish_request);
             return routing
-                .holding(admission)
+                .hold_admission(admission)
                 .and(Pending::Ready(Outcome::Done));
         }
 
         let execution = self.send_shadow_request(device, request, with_retries, publish_request);
-        let this = Arc::clone(self);
+        let connections = Arc::clone(self);
         start_settled(Box::pin(async move {
             let outcome = execution.await;
             // Release the permit first, so that a stalled subscriber does not shrink the window.
@@ -129,7 +129,7 @@ impl Connections {
             let shadow_result = if is_rule {
                 Settled::new(outcome)
             } else {
-                this.settle_shadow_request(outcome)
+                connections.settle_shadow_request(outcome)
             };
             routing.settled().await.and(shadow_result)
         }))

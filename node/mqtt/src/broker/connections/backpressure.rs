@@ -66,11 +66,11 @@ impl Drop for Retrying {
 
 impl Backpressure {
     pub(super) fn new(common: Arc<Common>) -> Arc<Self> {
-        let quick = common.config.timeout_scale.apply(WINDOW.latency_threshold);
+        let latency_threshold = common.config.timeout_scale.apply(WINDOW.latency_threshold);
         Arc::new(Self {
             common,
             window: CongestionWindow::new(WindowLimits {
-                latency_threshold: quick,
+                latency_threshold,
                 ..WINDOW
             }),
             retrying: Arc::default(),
@@ -99,11 +99,11 @@ impl Backpressure {
             return PublishTurn::Now(PublishAdmission::admitted(permit));
         }
 
-        let this = Arc::clone(self);
+        let backpressure = Arc::clone(self);
         PublishTurn::Later(Box::pin(async move {
-            let mut turn = pin!(this.window.wait());
-            while this.applies() {
-                if let Ok(permit) = timeout(POLL_INTERVAL, &mut turn).await {
+            let mut pending_permit = pin!(backpressure.window.wait());
+            while backpressure.applies() {
+                if let Ok(permit) = timeout(POLL_INTERVAL, &mut pending_permit).await {
                     return PublishAdmission::admitted(permit);
                 }
             }

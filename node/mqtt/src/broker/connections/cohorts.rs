@@ -106,10 +106,10 @@ impl Cohorts {
     /// Returns the next cohort with the dependency in `cursor`, and advances the cursor.
     fn next_dependent(&self, cursor: &mut (u64, Dependencies)) -> Option<Weak<Cohort>> {
         let index = self.index.lock();
-        let mut later = index
+        let mut next_entries = index
             .by_dependency
             .range((Bound::Excluded(cursor.clone()), Bound::Unbounded));
-        let (_, key) = later
+        let (_, key) = next_entries
             .next()
             .filter(|(dependency, _)| *dependency == cursor.0)?;
         cursor.1 = Arc::clone(key);

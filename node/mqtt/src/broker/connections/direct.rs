@@ -55,7 +55,7 @@ impl Connections {
             return;
         };
 
-        let this = Arc::clone(self);
+        let connections = Arc::clone(self);
         let client = client.clone();
         tokio::spawn(async move {
             let deltas = delta_read.await.unwrap_or_else(|error| {
@@ -65,8 +65,11 @@ impl Connections {
                     topic: "",
                     detail: &format!("the pending delta could not be read: {error}"),
                 };
-                this.common.rejected(&client, rejection);
-                this.common.resends.add(device.clone(), Missed::AllDeltas);
+                connections.common.rejected(&client, rejection);
+                connections
+                    .common
+                    .resends
+                    .add(device.clone(), Missed::AllDeltas);
                 Vec::new()
             });
 
@@ -75,11 +78,16 @@ impl Connections {
                     .iter()
                     .filter(|(filter, _)| filter.matches(&topic));
                 let ids = matching.filter_map(|(_, id)| *id).collect();
-                let now = this.common.now();
+                let now = connections.common.now();
                 let message = Message::from_cluster(topic.clone(), payload, Qos::AtMostOnce, now);
-                if !this.send_with(&client, message, ids) && this.connected.get(&client).is_some() {
-                    this.common.record_queue_overflow(&client, &topic, 1);
-                    this.common.resends.add(device.clone(), Missed::AllDeltas);
+                if !connections.send_with(&client, message, ids)
+                    && connections.connected.get(&client).is_some()
+                {
+                    connections.common.record_queue_overflow(&client, &topic, 1);
+                    connections
+                        .common
+                        .resends
+                        .add(device.clone(), Missed::AllDeltas);
                 }
             }
         });

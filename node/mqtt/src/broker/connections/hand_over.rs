@@ -55,7 +55,7 @@ impl Connections {
         duration: Duration,
         servers: Vec<String>,
     ) -> Option<usize> {
-        let _guard = self.shedding.try_lock().ok()?;
+        let _guard = self.rebalance_lock.try_lock().ok()?;
         *self.other_servers.lock() = servers;
 
         let mut oldest = Vec::new();

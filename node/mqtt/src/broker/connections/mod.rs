@@ -53,10 +53,10 @@ pub(crate) struct Connections {
     /// Server references for drained clients.
     pub(super) other_servers: Mutex<Vec<String>>,
     /// Held during a step of a rebalance, so that concurrent requests cannot add up their rates.
-    shedding: tokio::sync::Mutex<()>,
+    rebalance_lock: tokio::sync::Mutex<()>,
     meters: Meters,
     /// Lets methods that take `&self` obtain an `Arc`.
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
 }
 
 impl Connections {
@@ -64,7 +64,7 @@ impl Connections {
     pub(super) fn new(common: Arc<Common>) -> Arc<Self> {
         let connected = Arc::new(Mailboxes::new(common.ledger.shards()));
         let sessions = Sessions::new(Arc::clone(&common), Arc::clone(&connected));
-        Arc::new_cyclic(|this| Self {
+        Arc::new_cyclic(|weak_self| Self {
             backpressure: backpressure::Backpressure::new(Arc::clone(&common)),
             common,
             routing: Arc::clone(&sessions.routing),
@@ -75,9 +75,9 @@ impl Connections {
             proxies: window::ProxyShared::default(),
             takeover_limiter: TakeoverLimiter::default(),
             other_servers: Mutex::default(),
-            shedding: tokio::sync::Mutex::default(),
+            rebalance_lock: tokio::sync::Mutex::default(),
             meters: Meters::new(),
-            this: Weak::clone(this),
+            weak_self: Weak::clone(weak_self),
         })
     }
 

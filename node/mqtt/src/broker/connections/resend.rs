@@ -22,13 +22,14 @@ const IN_FLIGHT_MAX: usize = 2_048;
 
 impl Connections {
     pub(crate) fn start_resends(&self) {
-        let this = Weak::clone(&self.this);
+        let connections = Weak::clone(&self.weak_self);
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         Task::new("mqtt_resend")
             .on(Arc::clone(&self.common.resends.trigger))
             .spawn_fn(move || {
-                this.upgrade()
-                    .map_or(Next::Stop, |this| this.request_resends(&permits))
+                connections.upgrade().map_or(Next::Stop, |connections| {
+                    connections.request_resends(&permits)
+                })
             })
             .detach();
     }

@@ -58,7 +58,7 @@ impl Connections {
             .map(|subscription| subscription.options.id)
             .collect();
 
-        let pending = pending.then(move |outcome| {
+        let pending = pending.map_outcome(move |outcome| {
             if outcome.is_done() {
                 let granted = granted.get().map(Vec::as_slice);
                 connections.announce(&mailbox, &filters, granted, LifecycleEvent::Subscribed);
@@ -109,7 +109,7 @@ impl Connections {
         let mailbox = Arc::clone(mailbox);
         let filters = filters.to_vec();
         let existed = Arc::clone(&results);
-        let pending = pending.then(move |outcome| {
+        let pending = pending.map_outcome(move |outcome| {
             if outcome.is_done() {
                 let existed = existed.get().map(Vec::as_slice);
                 connections.announce(&mailbox, &filters, existed, LifecycleEvent::Unsubscribed);

@@ -35,7 +35,7 @@ impl Connections {
         if !self.sessions.durable.begin_following() {
             return;
         }
-        let connections = Weak::clone(&self.this);
+        let connections = Weak::clone(&self.weak_self);
         let mut observed = ObservedCluster::default();
         let mut next_tick = Instant::now();
         let task = Task::new("mqtt_session_placement")

@@ -89,7 +89,7 @@ impl State {
     pub(crate) fn inbound(&mut self, id: NonZeroU16) -> Option<Inbound> {
         let entry = self.inbound.get_mut(&id)?;
         if let Inbound::Committing(pending) = entry
-            && let Some(outcome) = pending.known()
+            && let Some(outcome) = pending.outcome_if_ready()
         {
             if !outcome.is_done() {
                 self.inbound.remove(&id);

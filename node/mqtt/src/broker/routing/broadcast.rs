@@ -135,7 +135,7 @@ impl Broadcasts {
     fn release(&self, message: &Message, bytes: usize) {
         let mut last = self.last.lock();
         for key in OrderKey::of(message) {
-            if last.get(&key).and_then(Pending::known).is_some() {
+            if last.get(&key).and_then(Pending::outcome_if_ready).is_some() {
                 last.remove(&key);
             }
         }
@@ -280,7 +280,7 @@ impl DeferredFanOut {
 
         if !self.is_broadcast {
             // The log keeps the order from here on, so the next message need not wait for the commit.
-            self.enqueue(receivers).then(|outcome| {
+            self.enqueue(receivers).map_outcome(|outcome| {
                 completer.complete(outcome);
                 outcome
             });

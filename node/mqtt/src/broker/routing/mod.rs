@@ -51,7 +51,7 @@ pub(crate) struct Routing {
     /// A client subscribed to this node's status topics.
     is_status_wanted: AtomicBool,
     /// Lets methods that take `&self` obtain an `Arc`.
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
 }
 
 impl Routing {
@@ -72,7 +72,7 @@ impl Routing {
             trusted: common.config.trusted_clients.clone(),
         };
 
-        Arc::new_cyclic(|this| Self {
+        Arc::new_cyclic(|weak_self| Self {
             retained: retained::RetainedStore::new(Arc::clone(&common), quota),
             routes: routes::Routes::new(&common),
             common,
@@ -83,7 +83,7 @@ impl Routing {
             rejected: order::RejectedMessages::default(),
             shared_backups: share::SharedBackups::default(),
             is_status_wanted: AtomicBool::new(false),
-            this: Weak::clone(this),
+            weak_self: Weak::clone(weak_self),
         })
     }
 

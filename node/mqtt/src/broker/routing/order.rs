@@ -66,8 +66,8 @@ impl RejectedMessages {
         positions.expiries.remove(&key);
         self.has_positions
             .store(!positions.expiries.is_empty(), Ordering::Release);
-        let mut earlier = positions.expiries.range((source.clone(), shard, 0)..key);
-        earlier.any(|(_, expiry)| *expiry > now)
+        let mut earlier_positions = positions.expiries.range((source.clone(), shard, 0)..key);
+        earlier_positions.any(|(_, expiry)| *expiry > now)
     }
 
     fn insert(&self, source: Source, shard: ShardId, count: u64) {

@@ -156,7 +156,8 @@ impl Routing {
         receivers: Vec<Receiver>,
     ) -> Pending {
         let enqueued = self.enqueue_in_order(self.common.nodes.me(), &envelope, receivers);
-        let is_done = |(_, commit): &(_, Pending)| commit.known().is_some_and(Outcome::is_done);
+        let is_done =
+            |(_, commit): &(_, Pending)| commit.outcome_if_ready().is_some_and(Outcome::is_done);
         if envelope.retry_policy.retries() || enqueued.rows.iter().all(is_done) {
             return enqueued.all();
         }

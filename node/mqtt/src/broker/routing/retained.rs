@@ -250,20 +250,19 @@ impl RetainedStore {
 
     /// Returns the latest message for a new subscriber, even if uncommitted. Existing subscribers
     /// also get it before the commit. Only the publisher waits.
-    pub(crate) fn latest(&self, topic: &str, moment: Moment) -> Option<Message> {
+    pub(crate) fn latest(&self, topic: &str, now: Moment) -> Option<Message> {
         let latest = self.inner.read().index.get(topic)?.uncommitted.clone();
         let latest = match latest {
             Some(message) => Some(Arc::unwrap_or_clone(message)),
             None => self.read(topic),
         };
-        latest.filter(|message| !moment.has_expired(message))
+        latest.filter(|message| !now.has_expired(message))
     }
 
     /// Returns the committed message of a topic, unless it has expired.
-    pub(crate) fn get(&self, topic: &str, moment: Moment) -> Option<Message> {
+    pub(crate) fn get(&self, topic: &str, now: Moment) -> Option<Message> {
         self.inner.read().index.get(topic)?;
-        self.read(topic)
-            .filter(|message| !moment.has_expired(message))
+        self.read(topic).filter(|message| !now.has_expired(message))
     }
 
     /// Returns a sorted page of matching topics and the cursor for the next page.

@@ -110,7 +110,7 @@ impl Shards<'_> {
 pub(crate) struct Router {
     trie: RwLock<Trie<ClientId, Target>>,
     /// Rotates the members of shared groups.
-    turn: AtomicU64,
+    rotation: AtomicU64,
 }
 
 impl Router {
@@ -198,7 +198,7 @@ impl Router {
 
         if receivers.len() > 1 {
             receivers.sort_unstable_by_key(|receiver| Arc::as_ptr(&receiver.mailbox).addr());
-            receivers.dedup_by(Receiver::absorb);
+            receivers.dedup_by(Receiver::merge_duplicate);
             if umbel_storage::simulation::hooks().is_some() {
                 // Addresses differ between two runs of a seed.
                 receivers.sort_by_key(|receiver| {
@@ -215,16 +215,16 @@ impl Router {
         filter: &Filter,
         mut is_eligible: impl FnMut(&Mailbox) -> bool,
     ) -> Option<Receiver> {
-        let turn = self.next_turn();
+        let rotation = self.next_turn();
         let trie = self.trie.read();
         let mut is_free = |target: &Target| {
             target.mailbox.readiness() == MemberReadiness::Free && is_eligible(&target.mailbox)
         };
-        let (_, picked) = trie
+        let (_, member) = trie
             .group(filter)?
-            .pick(turn, |_, target| is_free(target))?;
+            .pick(rotation, |_, target| is_free(target))?;
         // `pick` falls back to any member if none is free.
-        is_free(picked).then(|| Receiver::new(picked))
+        is_free(member).then(|| Receiver::new(member))
     }
 
     /// Returns the shared subscriptions that match a topic.
@@ -251,7 +251,7 @@ impl Router {
         mut is_eligible: impl FnMut(&Mailbox) -> bool,
         worst_readiness: MemberReadiness,
     ) -> Vec<Receiver> {
-        let turn = self.next_turn();
+        let rotation = self.next_turn();
         let trie = self.trie.read();
         let members = trie.group(filter).into_iter().flat_map(Group::iter);
         let mut members: Vec<_> = members
@@ -261,7 +261,7 @@ impl Router {
             })
             .collect();
 
-        let offset = mix(turn, 0).checked_rem(members.len() as u64);
+        let offset = mix(rotation, 0).checked_rem(members.len() as u64);
         members.rotate_left(usize::try_from(offset.unwrap_or_default()).unwrap_or_default());
         members.sort_by_key(|(readiness, _)| *readiness);
         let receivers = members.into_iter().map(|(_, target)| Receiver::new(target));
@@ -283,7 +283,7 @@ impl Router {
 
     /// Advances the round-robin counter.
     pub(crate) fn next_turn(&self) -> u64 {
-        self.turn.fetch_add(1, Ordering::Relaxed)
+        self.rotation.fetch_add(1, Ordering::Relaxed)
     }
 }
 
@@ -299,7 +299,7 @@ impl Receiver {
     }
 
     /// Adds another subscription of the same client to `target`; false if it is another client.
-    fn absorb(other: &mut Self, target: &mut Self) -> bool {
+    fn merge_duplicate(other: &mut Self, target: &mut Self) -> bool {
         if !Arc::ptr_eq(&other.mailbox, &target.mailbox) {
             return false;
         }

@@ -132,7 +132,7 @@ impl Routing {
         }
         match (self.route_to_subscribers(message, retry_policy), tap_result) {
             (routed @ Pending::Waiting(_), Pending::Ready(tap_outcome)) => {
-                routed.then(move |routed| routed.and(tap_outcome))
+                routed.map_outcome(move |routed| routed.and(tap_outcome))
             },
             (routed, tap_result) => routed.and(tap_result),
         }

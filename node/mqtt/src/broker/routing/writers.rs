@@ -34,7 +34,7 @@ pub(super) struct Writers {
     previous: HashMap<String, Writer>,
     rotated_at: Instant,
     /// Cleared topics that are not remembered any more.
-    forgotten: Vec<String>,
+    evicted_topics: Vec<String>,
 }
 
 impl Writers {
@@ -43,7 +43,7 @@ impl Writers {
             recent: HashMap::new(),
             previous: HashMap::new(),
             rotated_at: Instant::now(),
-            forgotten: Vec::new(),
+            evicted_topics: Vec::new(),
         }
     }
 
@@ -88,13 +88,13 @@ impl Writers {
         if age < WRITER_RETENTION {
             self.record(message, now);
         } else if message.payload.is_empty() {
-            self.forgotten.push(message.topic.clone());
+            self.evicted_topics.push(message.topic.clone());
         }
     }
 
     /// Whether [`Self::forget`] has something to do.
     pub(super) fn may_forget(&self, now: Instant) -> bool {
-        !self.forgotten.is_empty() || self.is_due(now)
+        !self.evicted_topics.is_empty() || self.is_due(now)
     }
 
     /// Drops old entries. Returns up to `max` topics whose tombstones can be deleted.
@@ -102,8 +102,8 @@ impl Writers {
         if self.is_due(now) {
             self.rotate(now);
         }
-        let rest = self.forgotten.len().saturating_sub(max);
-        let mut topics = self.forgotten.split_off(rest);
+        let rest = self.evicted_topics.len().saturating_sub(max);
+        let mut topics = self.evicted_topics.split_off(rest);
         topics.retain(|topic| self.writer(topic).is_none());
         topics
     }
@@ -116,7 +116,7 @@ impl Writers {
         let recent = std::mem::take(&mut self.recent);
         let oldest = std::mem::replace(&mut self.previous, recent);
         let cleared = oldest.into_iter().filter(|(_, writer)| writer.has_cleared);
-        self.forgotten.extend(cleared.map(|(topic, _)| topic));
+        self.evicted_topics.extend(cleared.map(|(topic, _)| topic));
         self.rotated_at = now;
     }
 

@@ -30,7 +30,7 @@ struct Inner {
 impl PendingCleanups {
     /// Registers the pending deletion of a client's rows.
     pub(super) fn add(&self, client: &ClientId, cleanup: Pending) {
-        if cleanup.known().is_some_and(Outcome::is_done) {
+        if cleanup.outcome_if_ready().is_some_and(Outcome::is_done) {
             return;
         }
         let mut inner = self.0.lock();
@@ -39,7 +39,7 @@ impl PendingCleanups {
             prune_threshold,
         } = &mut *inner;
         if sessions.len() >= *prune_threshold {
-            sessions.retain(|_, cleanup| cleanup.known().is_none());
+            sessions.retain(|_, cleanup| cleanup.outcome_if_ready().is_none());
             *prune_threshold = (sessions.len() * 2).max(PRUNE_THRESHOLD_MIN);
         }
         sessions.insert(client.clone(), cleanup);
@@ -48,7 +48,7 @@ impl PendingCleanups {
     fn for_client(&self, client: &ClientId) -> Option<Pending> {
         let mut inner = self.0.lock();
         let cleanup = inner.sessions.get(client).cloned()?;
-        if cleanup.known().is_some() {
+        if cleanup.outcome_if_ready().is_some() {
             inner.sessions.remove(client);
         }
         Some(cleanup)
@@ -61,7 +61,9 @@ impl Sessions {
         let Some(cleanup) = self.cleanups.for_client(session.client()) else {
             return Pending::Ready(Outcome::Done);
         };
-        let has_failed = cleanup.known().is_some_and(|outcome| !outcome.is_done());
+        let has_failed = cleanup
+            .outcome_if_ready()
+            .is_some_and(|outcome| !outcome.is_done());
         if !has_failed || self.leftovers.has_rows_of(session.client()) {
             return cleanup;
         }

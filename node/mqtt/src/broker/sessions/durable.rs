@@ -165,8 +165,9 @@ impl Deletions {
                 && matches!(write.operation, Operation::Put(_))
                 && let Some((session, _sequence)) = write.key.split_last_chunk::<8>()
             {
-                let earlier = in_doubt.range((term, session.to_vec())..(term, write.key.clone()));
-                keys.extend(earlier.map(|((_, key), _)| key.clone()));
+                let earlier_deletions =
+                    in_doubt.range((term, session.to_vec())..(term, write.key.clone()));
+                keys.extend(earlier_deletions.map(|((_, key), _)| key.clone()));
             }
         }
         let keys = keys.into_iter().take(DELETIONS_MAX);
@@ -207,7 +208,7 @@ impl Sessions {
         if self.deletions.scheduled.swap(true, Ordering::AcqRel) {
             return;
         }
-        let Some(sessions) = self.this.upgrade() else {
+        let Some(sessions) = self.weak_self.upgrade() else {
             return;
         };
         tokio::spawn(async move {
@@ -226,11 +227,11 @@ impl Sessions {
     /// Deletes all scheduled rows.
     pub(crate) async fn delete_now(&self) {
         let mut waiting = mem::take(&mut *self.deletions.waiting.lock());
-        let home = |mailbox: &Mailbox| (mailbox.shard(), mailbox.term());
-        waiting.sort_by_key(|(mailbox, _)| home(mailbox));
+        let owner = |mailbox: &Mailbox| (mailbox.shard(), mailbox.term());
+        waiting.sort_by_key(|(mailbox, _)| owner(mailbox));
 
         let mut proposals = Vec::new();
-        let by_shard = waiting.chunk_by(|a, b| home(&a.0) == home(&b.0));
+        let by_shard = waiting.chunk_by(|a, b| owner(&a.0) == owner(&b.0));
         for rows in by_shard.flat_map(|rows| rows.chunks(DELETIONS_MAX)) {
             let Some((mailbox, _)) = rows.first() else {
                 continue;
@@ -261,11 +262,11 @@ impl Sessions {
             } else {
                 // Retry for ended sessions too, because the next owner would treat the rows as
                 // queued messages. A lapsed lease can return in the same term.
-                for (home, sequence) in rows {
-                    if self.may_write(home) || self.loaded_term(home.shard()) == home.term() {
-                        retries.push((Arc::clone(home), *sequence));
+                for (owner, sequence) in rows {
+                    if self.may_write(owner) || self.loaded_term(owner.shard()) == owner.term() {
+                        retries.push((Arc::clone(owner), *sequence));
                     } else {
-                        self.deletions.finish(home, *sequence);
+                        self.deletions.finish(owner, *sequence);
                     }
                 }
             }

@@ -50,17 +50,17 @@ pub(crate) struct Sessions {
     pub(super) leftovers: redistribute::Leftovers,
     wills: wills::Wills,
     /// Lets methods that take `&self` obtain an `Arc`.
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
 }
 
 impl Sessions {
     /// Also creates the routing layer. `connected` holds the mailboxes of this node's connections.
     pub(super) fn new(common: Arc<Common>, connected: Arc<Mailboxes>) -> Arc<Self> {
-        Arc::new_cyclic(|this: &Weak<Self>| Self {
+        Arc::new_cyclic(|weak_self: &Weak<Self>| Self {
             routing: Routing::new(
                 Arc::clone(&common),
                 connected,
-                Weak::clone(this) as Weak<dyn Queues>,
+                Weak::clone(weak_self) as Weak<dyn Queues>,
             ),
             durable: home::DurableSessions::new(common.ledger.shards()),
             common,
@@ -69,13 +69,13 @@ impl Sessions {
             offline_members: offline_members::OfflineMembers::default(),
             leftovers: redistribute::Leftovers::default(),
             wills: wills::Wills::default(),
-            this: Weak::clone(this),
+            weak_self: Weak::clone(weak_self),
         })
     }
 
     /// Starts a fan-out to local sessions.
     fn batch(&self, retry_policy: RetryPolicy) -> Batch {
-        let queues = self.this.upgrade();
+        let queues = self.weak_self.upgrade();
         Batch::new(queues.map(|queues| queues as Arc<dyn Queues>), retry_policy)
     }
 }

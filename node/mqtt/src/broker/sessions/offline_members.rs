@@ -54,30 +54,30 @@ struct OfflineMember {
 impl Sessions {
     /// Starts redistribution tasks. `offline` holds the offline sessions with shared subscription
     /// messages.
-    pub(super) fn redistribute_offline(&self, offline: Vec<Arc<Mailbox>>) {
+    pub(super) fn redistribute_offline(&self, offline_sessions: Vec<Arc<Mailbox>>) {
         let mut tracked = self.offline_members.0.lock();
-        if offline.is_empty() && tracked.is_empty() {
+        if offline_sessions.is_empty() && tracked.is_empty() {
             return;
         }
 
-        let mut offering = tracked
+        let mut active_offers = tracked
             .values()
             .filter(|tracked| tracked.is_offering)
             .count();
         let mut still_offline = BTreeMap::new();
-        for session in offline {
+        for session in offline_sessions {
             let client = session.client().clone();
             let mut member = tracked.remove(&client).unwrap_or_else(|| OfflineMember {
                 since: Instant::now(),
                 is_offering: false,
             });
 
-            let may_begin = !member.is_offering && offering < OFFERING_MAX;
+            let may_begin = !member.is_offering && active_offers < OFFERING_MAX;
             if may_begin && self.has_connected_group_member(&session) {
                 member.is_offering = true;
-                offering += 1;
+                active_offers += 1;
                 let may_reconnect = member.since.elapsed() < RECONNECT_GRACE;
-                let sessions = Weak::clone(&self.this);
+                let sessions = Weak::clone(&self.weak_self);
                 let session = Arc::clone(&session);
                 tokio::spawn(async move { offer(sessions, session, may_reconnect).await });
             }

@@ -178,7 +178,7 @@ impl Sessions {
         for leftovers in groups.into_values() {
             runtime.spawn(critical(
                 "shared_redistribution",
-                redistribute_group(Weak::clone(&self.this), leftovers),
+                redistribute_group(Weak::clone(&self.weak_self), leftovers),
             ));
         }
     }
@@ -207,7 +207,7 @@ impl Sessions {
         orphaned_since: &mut Option<Instant>,
     ) -> Option<Outcome> {
         let delivery = &leftover.delivery;
-        if self.common.moment().has_expired(&delivery.message) {
+        if self.common.current_moment().has_expired(&delivery.message) {
             metrics::dropped(DropReason::Expired, 1);
             return Some(Outcome::NoMatch);
         }
@@ -259,7 +259,7 @@ impl Sessions {
         drop(umbel_storage::spawn_blocking(move || {
             let deletions = sessions.triage_rows(&mailbox, &rows);
             sessions.leftovers.release_row(mailbox.client());
-            drop(deletions.then(|outcome| {
+            drop(deletions.map_outcome(|outcome| {
                 completer.complete(outcome);
                 outcome
             }));

@@ -83,7 +83,7 @@ impl Sessions {
             propagation = self
                 .routing
                 .wait_for_propagation(mailbox, replaced.iter().map(|(filter, _)| filter));
-            if propagation.known().is_some() {
+            if propagation.outcome_if_ready().is_some() {
                 state.activate_backfill(&mem::take(&mut backfills));
             }
 
@@ -103,7 +103,7 @@ impl Sessions {
         } else {
             let sessions = Arc::clone(self);
             let mailbox = Arc::clone(mailbox);
-            propagation.then(move |outcome| {
+            propagation.map_outcome(move |outcome| {
                 mailbox.lock().activate_backfill(&backfills);
                 sessions.resume_delivery(&mailbox);
                 outcome
@@ -112,7 +112,7 @@ impl Sessions {
 
         let sessions = Arc::clone(self);
         let mailbox = Arc::clone(mailbox);
-        let commit = commit.then(move |outcome| {
+        let commit = commit.map_outcome(move |outcome| {
             if !outcome.is_done() {
                 sessions.roll_back_subscriptions(&mailbox, replaced);
             }
@@ -156,7 +156,7 @@ impl Sessions {
 
         let sessions = Arc::clone(self);
         let mailbox = Arc::clone(mailbox);
-        let commit = commit.then(move |outcome| {
+        let commit = commit.map_outcome(move |outcome| {
             if !outcome.is_done() {
                 sessions.roll_back_subscriptions(&mailbox, removed);
             }

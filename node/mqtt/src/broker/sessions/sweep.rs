@@ -68,7 +68,7 @@ impl Sessions {
             .on(SweepTrigger(Arc::clone(
                 &self.common.summaries.sweep_trigger,
             )))
-            .spawn(Weak::clone(&self.this), |sessions| {
+            .spawn(Weak::clone(&self.weak_self), |sessions| {
                 Box::pin(sweep(sessions))
             })
             .detach();
@@ -90,41 +90,53 @@ impl Sessions {
     /// Runs one pass. Reads the disk.
     pub(crate) fn sweep(&self) -> Backlog {
         let now = self.common.now();
-        let mut due = Vec::new();
-        let mut offline = Vec::new();
-        let mut queues = 0;
+        let mut due_clients = Vec::new();
+        let mut offline_clients = Vec::new();
+        let mut queue_count = 0;
 
         for summary in self.common.summaries.iter() {
             let indexes = summary.indexes.lock();
             let expired = indexes.expiries.iter().take_while(|(at, _)| *at <= now);
-            queues += expired.clone().take(BACKLOG_QUEUES_MAX - queues).count();
-            due.extend(
+            queue_count += expired
+                .clone()
+                .take(BACKLOG_QUEUES_MAX - queue_count)
+                .count();
+            due_clients.extend(
                 expired
-                    .take(ROWS_PER_PASS - due.len())
+                    .take(ROWS_PER_PASS - due_clients.len())
                     .map(|(_, client)| client.clone()),
             );
-            let room = offline_members::MEMBERS_PER_PASS_MAX - offline.len();
-            offline.extend(indexes.offline_members.iter().take(room).cloned());
+            let remaining_slots = offline_members::MEMBERS_PER_PASS_MAX - offline_clients.len();
+            offline_clients.extend(
+                indexes
+                    .offline_members
+                    .iter()
+                    .take(remaining_slots)
+                    .cloned(),
+            );
         }
 
         self.redistribute_offline(
-            offline
+            offline_clients
                 .iter()
                 .filter_map(|client| self.durable.get(client))
                 .collect(),
         );
 
         let mut rows_read = 0;
-        for mailbox in due.iter().filter_map(|client| self.durable.get(client)) {
+        for mailbox in due_clients
+            .iter()
+            .filter_map(|client| self.durable.get(client))
+        {
             if rows_read >= ROWS_PER_PASS {
                 break;
             }
             rows_read += self.sweep_queue(&mailbox, false).1;
-            queues -= 1;
+            queue_count -= 1;
         }
 
         Backlog {
-            queues,
+            queues: queue_count,
             retained: self.routing.retained.sweep(now),
         }
     }
@@ -143,7 +155,7 @@ impl Sessions {
     /// Removes expired messages from one queue. Returns the numbers of removed messages and of rows
     /// read.
     fn sweep_queue(&self, mailbox: &Arc<Mailbox>, is_full: bool) -> (usize, usize) {
-        let moment = self.common.moment();
+        let now = self.common.current_moment();
         let mut rows_removed = 0;
         let mut rows_read = 0;
         let mut after = {
@@ -163,10 +175,12 @@ impl Sessions {
             };
             after = last.sequence;
 
-            let (expired, alive): (Vec<_>, Vec<_>) = page
+            let (expired, unexpired): (Vec<_>, Vec<_>) =
+                page.iter().partition(|row| now.has_expired(&row.message));
+            let next_expiry = unexpired
                 .iter()
-                .partition(|row| moment.has_expired(&row.message));
-            let next_expiry = alive.iter().filter_map(|row| row.message.expires_at).min();
+                .filter_map(|row| row.message.expires_at)
+                .min();
             let expired: Vec<_> = expired
                 .into_iter()
                 .map(|row| Row {

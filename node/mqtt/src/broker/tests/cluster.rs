@@ -389,7 +389,10 @@ async fn a_message_whose_answer_was_lost_is_delivered_once() {
     // the message arrives, its answer does not
     net.ledger.hold();
     writer.publish("a", "once", Qos::ExactlyOnce);
-    eventually("the message is proposed", || net.ledger.held() > 0).await;
+    eventually("the message is proposed", || {
+        net.ledger.held_proposal_count() > 0
+    })
+    .await;
     net.break_link(1, 2, Reachability::Unreachable);
     net.ledger.release();
     net.heal(1, 2);

@@ -246,7 +246,7 @@ async fn a_delayed_row_deletion_does_not_duplicate_a_redistributed_message() {
         .await
         .disconnect()
         .await;
-    net.ledger.refuse(Some(ProposeError::Busy));
+    net.ledger.inject_error(Some(ProposeError::Busy));
     let proposals = net.ledger.proposals();
     let mut works = net.connect(2, connect_as("works", V5)).await;
     let mut got = messages(works.subscribe("$share/g/a", Qos::AtLeastOnce));
@@ -261,7 +261,7 @@ async fn a_delayed_row_deletion_does_not_duplicate_a_redistributed_message() {
         net.ledger.proposals() > proposals
     })
     .await;
-    net.ledger.refuse(None);
+    net.ledger.inject_error(None);
     eventually("its row is deleted", || {
         let left = net
             .ledger

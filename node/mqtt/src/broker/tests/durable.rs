@@ -144,7 +144,7 @@ async fn a_message_that_cannot_be_stored_is_rejected_and_not_delivered() {
     let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::AtLeastOnce);
     let mut five = world.connect(connect_as("five", V5)).await;
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     assert_eq!(
         five.publish("a", "x", Qos::AtLeastOnce),
         [ServerPacket::PubAck(1, 0x97)]
@@ -153,7 +153,7 @@ async fn a_message_that_cannot_be_stored_is_rejected_and_not_delivered() {
         five.publish("b", "x", Qos::AtLeastOnce),
         [ServerPacket::PubAck(2, 0x10)]
     );
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     assert!(reader.receive().is_empty());
     assert_eq!(
         five.publish("a", "y", Qos::AtLeastOnce),
@@ -171,7 +171,7 @@ async fn suback_waits_for_the_commit() {
     world.ledger.release();
     world.settle().await;
     assert_eq!(reader.receive(), [ServerPacket::SubAck(1, vec![1])]);
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     assert_eq!(
         reader.subscribe("b", Qos::AtLeastOnce),
         [ServerPacket::SubAck(2, vec![0x97])]
@@ -180,7 +180,7 @@ async fn suback_waits_for_the_commit() {
         reader.unsubscribe("a"),
         [ServerPacket::UnsubAck(3, vec![0x83])]
     );
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     assert_eq!(
         writer.publish("b", "x", Qos::AtLeastOnce),
@@ -232,12 +232,12 @@ async fn deletions_that_are_refused_are_tried_again_and_nothing_is_sent_twice() 
     writer.publish("a", "x", Qos::AtLeastOnce);
     let id = reader.messages()[0].id;
     reader.puback(id);
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     world.broker.delete_now().await;
     reader.lose_connection().await;
     let mut back = world.connect(connect_as("reader", V5).persistent()).await;
     assert!(back.receive().is_empty(), "acknowledged on this node");
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     world.broker.delete_now().await;
     assert_eq!(world.crash().broker.totals().queued, 0);
 }
@@ -367,11 +367,11 @@ async fn cluster_messages_are_retried_on_a_busy_shard() {
     let leaver = world
         .connect(connect_as("leaver", V5).will("a", true))
         .await;
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     let lost = tokio::spawn(leaver.lose_connection());
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!lost.is_finished());
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     lost.await.expect("ends");
     assert!(
         world
@@ -418,7 +418,7 @@ async fn refused_for_a_moment(world: &Fixture, qos: Qos) -> super::fixture::Clie
     reader.subscribe("a", Qos::ExactlyOnce);
     reader.lose_connection().await;
     let mut old = world.connect(connect_as("old", V3)).await;
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     for payload in ["1", "2"] {
         assert!(old.publish("a", payload, qos).is_empty());
     }
@@ -437,7 +437,7 @@ async fn a_v3_client_waits_while_storage_is_full() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
         let world = Fixture::new();
         let mut v3_client = refused_for_a_moment(&world, qos).await;
-        world.ledger.refuse(None);
+        world.ledger.inject_error(None);
         let mut packets = Vec::new();
         for _ in 0..10 {
             tokio::time::sleep(Duration::from_millis(300)).await;
@@ -476,13 +476,13 @@ async fn a_refused_subscribe_that_names_a_filter_twice_leaves_nothing() {
         subscribe.filters.extend(subscribe.filters.clone());
     }
 
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     let mut packets = app.send(packet);
     world.settle().await;
     packets.extend(app.receive());
     assert_eq!(packets, [ServerPacket::SubAck(1, vec![0x97, 0x97])]);
 
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     let packets = writer.publish("a", "x", Qos::AtLeastOnce);
     assert_eq!(

@@ -189,9 +189,9 @@ async fn a_busy_shard_does_not_repeat_an_exactly_once_message() {
     reader.subscribe("a", Qos::AtMostOnce);
     let mut writer = world.connect(connect_as("writer", V3).persistent()).await;
 
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     assert!(writer.publish("a", "x", Qos::ExactlyOnce).is_empty());
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     assert_eq!(writer.receive(), [ServerPacket::PubRec(1, 0)]);

@@ -37,7 +37,7 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
     assert_eq!(net.broker(2).publish_external(kept).await, Ok(()));
     let before = generation();
 
-    net.ledger.refuse(Some(ProposeError::StorageFull));
+    net.ledger.inject_error(Some(ProposeError::StorageFull));
     net.move_shard(shard, 2);
     net.converged().await;
     eventually("the device gets its shadow", || {
@@ -56,7 +56,7 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
 
     // The first successful write includes the generation, so the next owner reuses no sequence
     // number.
-    net.ledger.refuse(None);
+    net.ledger.inject_error(None);
     assert_eq!(job("1").await, Ok(()));
     assert_eq!(generation(), before + 1);
     net.move_shard(shard, 3);
@@ -77,11 +77,11 @@ async fn g6_a_will_reaches_a_persistent_session_after_a_full_disk_or_a_lost_quor
     net.converged().await;
     for error in [ProposeError::StorageFull, ProposeError::NotOwner] {
         for node in [1, 2] {
-            net.ledger.refuse(Some(error));
+            net.ledger.inject_error(Some(error));
             let will = message("wills", "offline", Qos::AtLeastOnce);
             let published = net.broker(node).publish_will(SessionEpoch(1), will.into());
             tokio::time::sleep(std::time::Duration::from_secs(20)).await;
-            net.ledger.refuse(None);
+            net.ledger.inject_error(None);
             published.await;
             assert_eq!(payloads(&take(&mut monitor, 1).await), ["offline"]);
         }

@@ -121,12 +121,15 @@ async fn a_standalone_node_retries_only_the_rejected_slices() {
     let mut writer = world.connect(connect_as("writer", V3)).await;
     world.ledger.hold();
     writer.publish("orders", &"x".repeat(LARGE), Qos::AtLeastOnce);
-    eventually("a slice is proposed", || world.ledger.held() > 0).await;
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    eventually("a slice is proposed", || {
+        world.ledger.held_proposal_count() > 0
+    })
+    .await;
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     world.ledger.release();
     retry_for(1, &mut writer).await;
 
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     expect_acks(1, &mut writer).await;
     expect_one_each(&mut writer, &mut readers).await;
 }
@@ -231,10 +234,10 @@ async fn a_retry_replaces_a_retained_message_from_before_the_clock_was_set_back(
     net.clock.set_back_seconds(60);
 
     let mut writer = net.connect(2, connect_as("writer", V3)).await;
-    net.ledger.refuse(Some(ProposeError::Busy));
+    net.ledger.inject_error(Some(ProposeError::Busy));
     writer.retain(&topic, "new");
     retry_for(1, &mut writer).await;
-    net.ledger.refuse(None);
+    net.ledger.inject_error(None);
     expect_acks(1, &mut writer).await;
     assert_eq!(retained_payload(&net, &topic).await, "new");
 }
@@ -299,7 +302,7 @@ async fn only_a_committed_deletion_supersedes_a_retained_write_on_a_standalone_n
     receipt.await.unwrap();
     store.mark_committed(&topic, online);
 
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     let (_, _, will) = write("offline", 100, Attempt::First);
     store.undo(&topic, will);
     let (_, _, deletion) = write("", 200, Attempt::First);
@@ -307,7 +310,7 @@ async fn only_a_committed_deletion_supersedes_a_retained_write_on_a_standalone_n
     store.undo(&topic, deletion);
     assert_eq!(store.is_replaced(&topic, will), Some(false));
 
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     let (receipt, _, deletion) = write("", 200, Attempt::First);
     receipt.await.unwrap();
     store.mark_committed(&topic, deletion);

@@ -47,7 +47,10 @@ async fn publish_while_it_leaves(
     let broker = Arc::clone(net.broker(1));
     let outgoing = message(topic, payload, qos);
     let published = tokio::spawn(async move { broker.publish_external(outgoing).await });
-    eventually("the message is proposed", || net.ledger.held() > 0).await;
+    eventually("the message is proposed", || {
+        net.ledger.held_proposal_count() > 0
+    })
+    .await;
 
     net.move_shard(shard, 2);
     net.ledger.release();

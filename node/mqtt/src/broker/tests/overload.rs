@@ -168,15 +168,19 @@ async fn publishers_of_a_busy_shard_take_turns_and_stay_connected() {
     for number in 0..300 {
         clients.push(world.connect(connect_as(&format!("d{number}"), V3)).await);
     }
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     for (number, client) in clients.iter_mut().enumerate() {
         assert_eq!(client.retain(&format!("status/{number}"), "on"), []);
     }
 
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     world.ledger.hold();
     run_for(25, &mut clients).await;
-    assert_eq!(world.ledger.held(), 256, "the window limits the retries");
+    assert_eq!(
+        world.ledger.held_proposal_count(),
+        256,
+        "the window limits the retries"
+    );
     assert_eq!(
         world.broker.shedder().episodes()[0].cause,
         Cause::MessageRate
@@ -184,9 +188,9 @@ async fn publishers_of_a_busy_shard_take_turns_and_stay_connected() {
 
     // The clients that had to wait fail again, more than 20 seconds after their first attempt.
     world.ledger.release();
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     run_for(2, &mut clients[256..]).await;
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     sleep(Duration::from_secs(5)).await;
     eventually("every message is acknowledged", || {
         clients.retain_mut(|client| client.receive().is_empty());
@@ -213,11 +217,11 @@ async fn subscription_changes_outlast_a_busy_shard_and_keep_their_order() {
     let net = TestCluster::new(2).await;
     let mut clients = [net.connect(1, durable(&net.name_at(2, "device"))).await];
     tokio::time::pause();
-    net.ledger.refuse(Some(ProposeError::Busy));
+    net.ledger.inject_error(Some(ProposeError::Busy));
     assert_eq!(clients[0].subscribe("a", Qos::AtLeastOnce), []);
     run_for(10, &mut clients).await;
 
-    net.ledger.refuse(None);
+    net.ledger.inject_error(None);
     assert_eq!(clients[0].unsubscribe("a"), []);
     sleep(Duration::from_secs(2)).await;
 
@@ -364,12 +368,12 @@ async fn a_shadow_request_does_not_overtake_a_retried_subscribe() {
     let ledger = MemoryLedger::new(1);
     let node = Node::start(ledger.clone(), Arc::default(), Boot(1)).await;
     let mut device = node.connect(connect_as("d0", V3).persistent()).await;
-    ledger.refuse(Some(ProposeError::Busy));
+    ledger.inject_error(Some(ProposeError::Busy));
     assert_eq!(
         device.subscribe("$aws/things/d0/shadow/update/accepted", Qos::AtMostOnce),
         []
     );
-    ledger.refuse(None);
+    ledger.inject_error(None);
 
     update(&mut device, 0);
 

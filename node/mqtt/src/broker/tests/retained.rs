@@ -152,11 +152,11 @@ async fn a_retained_message_that_cannot_be_stored_is_refused_and_the_old_one_sta
     let world = Fixture::new();
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "old");
-    world.ledger.refuse(Some(ProposeError::StorageFull));
+    world.ledger.inject_error(Some(ProposeError::StorageFull));
     assert_eq!(writer.retain("a", "new"), [ServerPacket::PubAck(2, 0x97)]);
     assert_eq!(writer.retain("b", "new"), [ServerPacket::PubAck(3, 0x97)]);
     assert_eq!(writer.retain("a", ""), [ServerPacket::PubAck(4, 0x97)]);
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     let old = world
         .broker
         .retained_get("a")
@@ -172,7 +172,7 @@ async fn a_retried_will_does_not_replace_a_newer_message() {
     let world = Fixture::new();
     let mut device = world.connect(connect_as("device", V5)).await;
 
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     let will = Message {
         topic: "state".to_owned(),
         payload: "offline".into(),
@@ -189,7 +189,7 @@ async fn a_retried_will_does_not_replace_a_newer_message() {
     let published = world.broker.publish(Arc::new(will));
     world.settle().await;
 
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     assert_eq!(
         device.retain("state", "online"),
         [ServerPacket::PubAck(1, 0x10)]

@@ -75,11 +75,11 @@ async fn a_busy_shard_neither_repeats_nor_reorders_messages() {
         (2, Qos::AtLeastOnce),
     ] {
         let mut writer = net.connect(gateway, connect_as("writer", V3)).await;
-        net.ledger.refuse(Some(ProposeError::Busy));
+        net.ledger.inject_error(Some(ProposeError::Busy));
         writer.publish("orders", "1", qos);
         retry_for(1, &mut writer).await;
 
-        net.ledger.refuse(None);
+        net.ledger.inject_error(None);
         writer.publish("orders", "2", qos);
         expect_acks(2, &mut writer).await;
         expect_only(&["1", "2"], &mut readers).await;
@@ -138,11 +138,11 @@ async fn a_retried_retained_message_arrives_once_and_the_latest_one_stays() {
     subscribe(&mut readers[0], "+", Qos::AtLeastOnce).await;
     for owner in [1, 2] {
         let topic = net.name_at(owner, "state");
-        net.ledger.refuse(Some(ProposeError::Busy));
+        net.ledger.inject_error(Some(ProposeError::Busy));
         writer.retain(&topic, "on");
         retry_for(1, &mut writer).await;
 
-        net.ledger.refuse(None);
+        net.ledger.inject_error(None);
         writer.retain(&topic, "off");
         expect_acks(2, &mut writer).await;
         expect_only(&["on", "off"], &mut readers).await;
@@ -161,7 +161,7 @@ async fn a_standalone_node_repeats_no_message_of_a_client_or_a_bridge() {
         readers.push(reader);
     }
     let mut writer = world.connect(connect_as("writer", V3)).await;
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.inject_error(Some(ProposeError::Busy));
     writer.publish("orders", "1", Qos::AtLeastOnce);
 
     let bridged = world
@@ -169,7 +169,7 @@ async fn a_standalone_node_repeats_no_message_of_a_client_or_a_bridge() {
         .publish_with_retries(message("orders", "1", Qos::AtLeastOnce));
     let (result, ()) = tokio::join!(bridged, async {
         retry_for(1, &mut writer).await;
-        world.ledger.refuse(None);
+        world.ledger.inject_error(None);
         expect_acks(1, &mut writer).await;
     });
     assert_eq!(result, Ok(()));
@@ -193,11 +193,11 @@ async fn a_retry_does_not_overwrite_the_newer_retained_message_of_another_client
     let mut writer = net.connect(1, connect_as("writer", V3)).await;
     for owner in [1, 2] {
         let topic = net.name_at(owner, "state");
-        net.ledger.refuse(Some(ProposeError::Busy));
+        net.ledger.inject_error(Some(ProposeError::Busy));
         writer.retain(&topic, "old");
         retry_for(1, &mut writer).await;
 
-        net.ledger.refuse(None);
+        net.ledger.inject_error(None);
         let newer = Message {
             retain: true,
             received_at: net.broker(2).common.now() + Duration::from_secs(1),

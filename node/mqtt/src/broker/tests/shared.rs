@@ -292,11 +292,13 @@ async fn a_busy_shard_is_not_treated_as_a_full_group() {
     away.subscribe("$share/g/a", Qos::AtLeastOnce);
     away.lose_connection().await;
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    world.ledger.refuse(Some(umbel_storage::ProposeError::Busy));
+    world
+        .ledger
+        .inject_error(Some(umbel_storage::ProposeError::Busy));
     assert!(writer.publish("a", "x", Qos::AtLeastOnce).is_empty());
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert!(writer.receive().is_empty());
-    world.ledger.refuse(None);
+    world.ledger.inject_error(None);
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert_eq!(writer.receive(), [ServerPacket::PubAck(1, 0)]);
     let mut away = world.connect(connect_as("away", V5).persistent()).await;

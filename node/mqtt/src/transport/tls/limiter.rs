@@ -28,9 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bounds the handshake steps in the scheduler's run queue, and thus the delay of all other tasks.
 #[derive(Debug)]
 pub struct HandshakeLimiter {
-    steps: CongestionWindow,
+    step_window: CongestionWindow,
     /// New handshakes, which yield to the clients that have already cost CPU time.
-    starts: CongestionWindow,
+    start_window: CongestionWindow,
 }
 
 impl HandshakeLimiter {
@@ -39,13 +39,13 @@ impl HandshakeLimiter {
         let window =
             |size| CongestionWindow::new(WindowLimits::fixed(size, QueueOrder::AdaptiveLifo));
         Self {
-            steps: window(size),
-            starts: window(size.div_ceil(4)),
+            step_window: window(size),
+            start_window: window(size.div_ceil(4)),
         }
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.starts.has_waiters() || self.steps.try_acquire().is_none()
+        self.start_window.has_waiters() || self.step_window.try_acquire().is_none()
     }
 
     /// Completes a handshake after its `ClientHello`. Keeps the result of `on_wait` during each wait
@@ -88,13 +88,14 @@ impl HandshakeLimiter {
         has_backlog: impl Fn() -> bool,
     ) -> Result<WindowPermit, HandshakeError> {
         let _start = self
-            .starts
+            .start_window
             .acquire(START_TIMEOUT)
             .await
             .ok_or(HandshakeError::Overloaded)?;
 
         let started_at = Instant::now();
-        while (self.steps.has_waiters() || has_backlog()) && started_at.elapsed() < START_DELAY_MAX
+        while (self.step_window.has_waiters() || has_backlog())
+            && started_at.elapsed() < START_DELAY_MAX
         {
             sleep(POLL_INTERVAL).await;
         }
@@ -102,13 +103,13 @@ impl HandshakeLimiter {
     }
 
     async fn acquire<Guard>(&self, on_wait: &impl Fn() -> Guard) -> WindowPermit {
-        if let Some(permit) = self.steps.try_acquire() {
+        if let Some(permit) = self.step_window.try_acquire() {
             // A permit that is released within one poll would never make another handshake wait.
             yield_now().await;
             return permit;
         }
         let _guard = on_wait();
-        self.steps.wait().await
+        self.step_window.wait().await
     }
 }
 
@@ -129,7 +130,10 @@ mod tests {
         let limiter = HandshakeLimiter::new(1);
         let mut new = pin!(limiter.acquire_first(|| true));
         assert!(poll!(&mut new).is_pending());
-        assert!(limiter.steps.try_acquire().is_some(), "it took no permit");
+        assert!(
+            limiter.step_window.try_acquire().is_some(),
+            "it took no permit"
+        );
 
         let began = Instant::now();
         new.await.expect("it starts despite the backlog");

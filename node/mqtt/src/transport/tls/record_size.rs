@@ -47,9 +47,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<'_, S> {
         let filled_before = buffer.filled().len();
         let result = Pin::new(&mut *this.stream).poll_read(cx, buffer);
         let received = buffer.filled().get(filled_before..).unwrap_or_default();
-        let room = SEEN_BYTES_MAX.saturating_sub(this.recorded.len());
+        let remaining_bytes = SEEN_BYTES_MAX.saturating_sub(this.recorded.len());
         this.recorded
-            .extend_from_slice(received.get(..room).unwrap_or(received));
+            .extend_from_slice(received.get(..remaining_bytes).unwrap_or(received));
         result
     }
 }
@@ -121,15 +121,15 @@ fn handshake(mut records: &[u8]) -> Vec<u8> {
 }
 
 fn take<'a>(bytes: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
-    let (taken, rest) = bytes.split_at_checked(count)?;
+    let (head, rest) = bytes.split_at_checked(count)?;
     *bytes = rest;
-    Some(taken)
+    Some(head)
 }
 
 fn take_u16(bytes: &mut &[u8]) -> Option<u16> {
-    let (taken, rest) = bytes.split_first_chunk()?;
+    let (head, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
-    Some(u16::from_be_bytes(*taken))
+    Some(u16::from_be_bytes(*head))
 }
 
 #[cfg(test)]

@@ -113,13 +113,13 @@ impl ClusterObservation {
             });
         }
 
-        let advice = match unhealthy.first() {
+        let hint = match unhealthy.first() {
             Some(other)
-                if !self.reports.contains_key(other) && !self.is_linked(self.me, *other) =>
+                if !self.reports.contains_key(other) && !self.is_linked(self.node_id, *other) =>
             {
                 format!(
                     "node {} cannot check node {other} across their cut link, so ask another node or restore the link",
-                    self.me
+                    self.node_id
                 )
             },
             Some(other) => format!("wait until node {other} is up and its replicas are healthy"),
@@ -129,7 +129,7 @@ impl ClusterObservation {
             None => "wait until each has three replicas, which needs three nodes".to_owned(),
         };
         Some(format!(
-            "{} would have no quorum without node {node}: {advice}",
+            "{} would have no quorum without node {node}: {hint}",
             describe_groups(&groups)
         ))
     }
@@ -153,10 +153,11 @@ impl ClusterObservation {
 
     /// Returns whether a drained node leads a group while a link is cut.
     pub(super) fn leads_across_cut(&self, node: NodeId) -> bool {
-        let leads = |shard: &ShardId| self.owner(*shard).is_some_and(|(owner, _)| owner == node);
+        let is_leader_of =
+            |shard: &ShardId| self.owner(*shard).is_some_and(|(owner, _)| owner == node);
         !self.cut_links.is_empty()
             && self.map.nodes.get(&node).is_some_and(Node::is_drained)
-            && self.map.shards.keys().any(leads)
+            && self.map.shards.keys().any(is_leader_of)
     }
 
     /// Explains why a drain could not finish: the node would lose its clients, but keep the groups
@@ -264,24 +265,24 @@ impl ClusterObservation {
             return None;
         }
 
-        let me = self
+        let local_node = self
             .map
             .nodes
-            .get(&self.me)
+            .get(&self.node_id)
             .filter(|node| node.state != NodeState::Joining)?;
-        let down: BTreeSet<_> = self
+        let down_nodes: BTreeSet<_> = self
             .map
             .members()
             .map(|(id, _)| id)
             .filter(|id| !self.reports.contains_key(id))
             .collect();
         // Only the meta leader knows whether it has begun to replace the nodes that are down.
-        let mut targets = vec![target(&self.map, &down, &BTreeSet::new())];
+        let mut targets = vec![target(&self.map, &down_nodes, &BTreeSet::new())];
         targets.extend(
             self.map
                 .settings
                 .replace_after
-                .map(|_| target(&self.map, &down, &down)),
+                .map(|_| target(&self.map, &down_nodes, &down_nodes)),
         );
 
         // Other nodes can take over some replicas of the node that this one replaces.
@@ -289,28 +290,28 @@ impl ClusterObservation {
             self.map
                 .departures
                 .get(node)
-                .is_some_and(|departure| departure.at <= me.admitted_at)
+                .is_some_and(|departure| departure.at <= local_node.admitted_at)
         };
 
         let is_missing = |quorum: &&Quorum| {
-            let planned = || {
+            let shard_targets = || {
                 targets
                     .iter()
                     .filter_map(|by_shard| by_shard.get(&quorum.shard))
             };
             let is_rebuilding = quorum.voters.iter().any(is_predecessor)
-                || planned().all(|target| quorum.is_smaller_than(target, &down));
+                || shard_targets().all(|target| quorum.is_smaller_than(target, &down_nodes));
             let has_owner = self.owner(quorum.shard).is_some();
             let is_quorum = |count: usize| count * 2 > quorum.voters.len();
             let is_electing =
                 !has_owner && is_quorum(quorum.voters.intersection(&quorum.healthy).count());
 
-            if quorum.voters.contains(&self.me) {
-                let local = self
+            if quorum.voters.contains(&self.node_id) {
+                let local_replica = self
                     .replicas(quorum.shard)
-                    .find(|(node, _)| *node == self.me);
+                    .find(|(node, _)| *node == self.node_id);
                 // Another replica serves a shard that is damaged here.
-                let is_behind = local.is_none_or(|(_, replica)| {
+                let is_behind = local_replica.is_none_or(|(_, replica)| {
                     replica.is_running() && !self.is_current(replica, true)
                 });
                 // The lag is unknown without an owner.
@@ -318,11 +319,12 @@ impl ClusterObservation {
             }
 
             // A shard that only a repair can revive must not block the node permanently.
-            let can_return = |node: &&NodeId| down.contains(node) || quorum.healthy.contains(node);
+            let can_return =
+                |node: &&NodeId| down_nodes.contains(node) || quorum.healthy.contains(node);
             let can_move = has_owner
                 || self.map.repairs.pending(quorum.shard).is_some()
                 || is_quorum(quorum.voters.iter().filter(can_return).count());
-            let is_target = planned().all(|target| target.replicas.contains(&self.me));
+            let is_target = shard_targets().all(|target| target.replicas.contains(&self.node_id));
             is_new && can_move && (is_target || is_rebuilding)
         };
 

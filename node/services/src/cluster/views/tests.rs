@@ -103,7 +103,7 @@ impl Fixture {
 
     fn world(&self) -> ClusterObservation {
         ClusterObservation {
-            me: NodeId(1),
+            node_id: NodeId(1),
             map: Arc::new(self.map.clone()),
             peers: self.peers.clone(),
             cut_links: Vec::new(),
@@ -342,7 +342,7 @@ fn a_new_node_waits_for_replicas_that_are_not_assigned_yet() {
 
     let mut observation = scene.world();
     for me in [1, 3] {
-        observation.me = NodeId(me);
+        observation.node_id = NodeId(me);
         assert_eq!(observation.missing_replicas(true), Some(1));
         assert_eq!(observation.missing_replicas(false), Some(0));
     }
@@ -355,7 +355,7 @@ fn a_new_node_waits_for_replicas_that_are_not_assigned_yet() {
 fn a_restarted_node_waits_until_it_knows_that_it_has_caught_up() {
     let missing = |scene: &Fixture| {
         ClusterObservation {
-            me: NodeId(3),
+            node_id: NodeId(3),
             ..scene.world()
         }
         .missing_replicas(false)
@@ -414,7 +414,7 @@ fn a_drained_node_that_leads_across_a_cut_link_is_not_safe_to_stop() {
 #[test]
 fn the_stop_advice_names_the_cut_link_that_hides_a_node() {
     let mut observation = Fixture::healthy().without(3, Reachability::Gone).world();
-    observation.cut_links.push((NodeId(3), observation.me));
+    observation.cut_links.push((NodeId(3), observation.node_id));
 
     let reason = observation.nodes()[0].stop_blocked.clone().unwrap();
     assert!(reason.contains("node 3 across their cut link"), "{reason}");

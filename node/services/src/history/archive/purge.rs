@@ -48,22 +48,22 @@ impl Archive {
     ) -> Result<()> {
         self.stores.check_space(file.bytes)?;
         let path = FilePath::parse(key)?;
-        let copy = path.resolve(root);
-        let create = {
+        let local_path = path.resolve(root);
+        let create_file = {
             let path = path.clone();
             let root = root.to_owned();
             move || path.create(&root)
         };
-        let target = spawn_blocking(create).await??;
+        let target = spawn_blocking(create_file).await??;
         self.bucket.download(name, key, file, target).await?;
 
         let stores = Arc::clone(&self.stores);
         let root = root.to_owned();
         let after = index.purged.unwrap_or(0);
         if spawn_blocking(move || stores.purge_copy(&root, &path, after)).await?? {
-            let purged = fs::File::open(copy).await?.into_std().await;
+            let purged_file = fs::File::open(local_path).await?.into_std().await;
             self.bucket
-                .upload(name, index, key, file.source, purged)
+                .upload(name, index, key, file.source, purged_file)
                 .await?;
         }
         Ok(())

@@ -79,17 +79,17 @@ impl Archive {
         cache.evict(is_expired).await?;
 
         let index = self.bucket.index(name).await?;
-        let mut needed = Vec::new();
+        let mut required_paths = Vec::new();
         for (path, file) in index.files {
             let path = FilePath::parse(&path)?;
             if !file.source.is_needed_by(&query, &path) {
                 continue;
             }
 
-            let local = path.resolve(&root);
+            let local_path = path.resolve(&root);
             if cache
                 .files
-                .remove(&local)
+                .remove(&local_path)
                 .is_none_or(|(cached, _)| cached != file)
             {
                 let result = self
@@ -97,19 +97,19 @@ impl Archive {
                     .await;
                 if result.is_err() {
                     // The file may not exist. A partial one would look damaged to other queries.
-                    drop(fs::remove_file(&local).await);
+                    drop(fs::remove_file(&local_path).await);
                 }
                 result?;
             }
-            cache.files.insert(local, (file, Instant::now()));
-            needed.push(path);
+            cache.files.insert(local_path, (file, Instant::now()));
+            required_paths.push(path);
         }
 
-        if needed.is_empty() {
+        if required_paths.is_empty() {
             return Ok(None);
         }
         let stores = Arc::clone(&self.stores);
-        let result = spawn_blocking(move || stores.query_copies(&root, &needed, &query));
+        let result = spawn_blocking(move || stores.query_copies(&root, &required_paths, &query));
         Ok(Some(Box::new(result.await?)))
     }
 

@@ -61,18 +61,21 @@ impl ClusterService {
 impl Uploader {
     async fn run(&mut self) -> TaskResult {
         let map = self.cluster.0.control_plane.map();
-        let me = self.cluster.0.nodes.me();
+        let node_id = self.cluster.0.nodes.me();
         let mut indexes = std::mem::take(&mut self.indexes);
         let mut outcome = self.archive.expire_cache().await;
 
         for origin in map.nodes.keys().copied() {
             let holder = map.history_holder(origin);
-            if self.cluster.history_maintainer(origin) == Some(me) && !self.cluster.is_leaving() {
-                let synced = self
+            if self.cluster.history_maintainer(origin) == Some(node_id)
+                && !self.cluster.is_leaving()
+            {
+                let sync_result = self
                     .sync(origin, holder.is_some(), indexes.remove(&origin))
                     .await;
-                let purged = Box::pin(self.purge_without_store(origin, holder.is_some())).await;
-                outcome = outcome.and(synced).and(purged);
+                let purge_result =
+                    Box::pin(self.purge_without_store(origin, holder.is_some())).await;
+                outcome = outcome.and(sync_result).and(purge_result);
             }
         }
 

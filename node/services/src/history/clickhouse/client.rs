@@ -214,12 +214,12 @@ impl Client {
         })
     }
 
-    fn next_usable(&self, tried: &[usize], is_insert: bool) -> Option<Replica<'_>> {
+    fn next_usable(&self, tried_replicas: &[usize], is_insert: bool) -> Option<Replica<'_>> {
         let health = self.health.borrow();
         self.replicas()
             .into_iter()
             .filter(|replica| {
-                !tried.contains(&replica.index)
+                !tried_replicas.contains(&replica.index)
                     && health.get(replica.index) == Some(&Health::Usable)
             })
             .min_by_key(|replica| replica.demoted_at().filter(|_| is_insert))
@@ -263,7 +263,7 @@ impl Client {
         let first = self.first_usable(timeout).await?;
         let is_insert = matches!(payload, Payload::Insert { .. });
         let mut replica = self.next_usable(&[], is_insert).unwrap_or(first);
-        let mut tried = Vec::new();
+        let mut tried_replicas = Vec::new();
         loop {
             let result = match &payload {
                 Payload::Statement(statement) => replica.execute(statement, timeout).await,
@@ -304,8 +304,8 @@ impl Client {
                 Err(_) => {},
             }
 
-            tried.push(replica.index);
-            let Some(next) = self.next_usable(&tried, is_insert) else {
+            tried_replicas.push(replica.index);
+            let Some(next) = self.next_usable(&tried_replicas, is_insert) else {
                 return result;
             };
             replica = next;

@@ -57,10 +57,11 @@ impl RowSpool {
     /// Stores the rows durably. Returns `false` if the spool or the disk is full.
     pub(super) async fn append(self: &Arc<Self>, rows: &Rows) -> io::Result<bool> {
         let record = rows.to_spool_record();
-        let this = Arc::clone(self);
+        let row_spool = Arc::clone(self);
         self.with_files(move |spool| {
-            let free_bytes = file_system_probe(&this.folder)()?;
-            Ok(free_bytes >= this.free_bytes_min && spool.push(&record, this.bytes_max)?)
+            let free_bytes = file_system_probe(&row_spool.folder)()?;
+            Ok(free_bytes >= row_spool.free_bytes_min
+                && spool.push(&record, row_spool.bytes_max)?)
         })
         .await
     }
@@ -91,15 +92,17 @@ impl RowSpool {
 
     async fn with_files<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&mut Spool) -> io::Result<T> + Send + 'static,
+        operation: impl FnOnce(&mut Spool) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let this = Arc::clone(self);
+        let row_spool = Arc::clone(self);
         spawn_blocking(move || {
-            let mut files = this.files.lock();
-            let opened = files.take().map_or_else(|| Spool::open(&this.folder), Ok)?;
+            let mut files = row_spool.files.lock();
+            let opened = files
+                .take()
+                .map_or_else(|| Spool::open(&row_spool.folder), Ok)?;
             let spool = files.insert(opened);
-            let result = work(spool);
-            this.publish_state(spool);
+            let result = operation(spool);
+            row_spool.publish_state(spool);
             result
         })
         .await?

@@ -68,9 +68,9 @@ struct Queue {
 #[derive(Default)]
 struct Batch {
     /// The rows that publishers wait for.
-    awaited: Rows,
+    awaited_rows: Rows,
     /// No publisher would resend these rows, so they are spooled in both modes.
-    unawaited: Rows,
+    unawaited_rows: Rows,
 }
 
 struct Failure {
@@ -131,9 +131,9 @@ impl Writer {
     ) {
         let mut queue = self.queue.lock();
         let rows = if on_stored.is_some() {
-            &mut queue.batch.awaited
+            &mut queue.batch.awaited_rows
         } else {
-            &mut queue.batch.unawaited
+            &mut queue.batch.unawaited_rows
         };
 
         if rows.bytes() < QUEUE_BYTES_MAX {
@@ -176,17 +176,17 @@ impl Writer {
         let _guard = self.flush_lock.lock().await;
         let Queue { mut batch, waiters } = mem::take(&mut *self.queue.lock());
 
-        let mut rows = batch.awaited.clone();
-        rows.extend(&batch.unawaited);
+        let mut rows = batch.awaited_rows.clone();
+        rows.extend(&batch.unawaited_rows);
         let mut insert = Box::pin(self.insert_batch(&rows));
         let inserted = loop {
             if let Ok(result) = timeout(SPOOL_AFTER, &mut insert).await {
                 break result;
             }
-            self.spool_early(&mut batch.unawaited).await;
-            let mut queued = mem::take(&mut self.queue.lock().batch.unawaited);
+            self.spool_early(&mut batch.unawaited_rows).await;
+            let mut queued = mem::take(&mut self.queue.lock().batch.unawaited_rows);
             self.spool_early(&mut queued).await;
-            self.queue.lock().batch.unawaited.extend(&queued);
+            self.queue.lock().batch.unawaited_rows.extend(&queued);
         };
         let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
 
@@ -249,14 +249,15 @@ impl Writer {
 
     /// Returns whether the awaited rows are stored.
     async fn spool_batch(&self, batch: &Batch) -> bool {
-        self.spool_rows(&batch.unawaited).await;
-        if batch.awaited.count() == 0 {
+        self.spool_rows(&batch.unawaited_rows).await;
+        if batch.awaited_rows.count() == 0 {
             return true;
         }
         if self.acknowledges_spooled {
-            return self.spool_rows(&batch.awaited).await && self.wait_for_announcement().await;
+            return self.spool_rows(&batch.awaited_rows).await
+                && self.wait_for_announcement().await;
         }
-        count_dropped(&batch.awaited, UNAVAILABLE);
+        count_dropped(&batch.awaited_rows, UNAVAILABLE);
         false
     }
 

@@ -14,50 +14,53 @@ const RUN_BUDGET: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct AuditRedaction {
     /// The position of the last finished pass.
-    reached: u64,
+    completed_position: u64,
     /// The position of the current pass.
-    target: u64,
+    target_position: u64,
     /// The unfinished shards of the current pass, with their cursors.
-    remaining: Vec<(ShardId, Option<AuditId>)>,
+    remaining_shards: Vec<(ShardId, Option<AuditId>)>,
     paused_until: Option<Instant>,
 }
 
 impl AuditRedaction {
     /// Returns the position up to which no entry has erased values.
     pub(super) async fn run(&mut self, erasures: &Erasures) -> u64 {
-        let began = Instant::now();
-        if self.remaining.is_empty() {
-            self.target = erasures.log().progress().recorded;
-            if self.target <= self.reached || self.paused_until.is_some_and(|until| began < until) {
-                return self.reached;
+        let started_at = Instant::now();
+        if self.remaining_shards.is_empty() {
+            self.target_position = erasures.log().progress().recorded;
+            if self.target_position <= self.completed_position
+                || self.paused_until.is_some_and(|until| started_at < until)
+            {
+                return self.completed_position;
             }
             let shards = (0..erasures.cluster.0.control_plane.map().shard_count()).map(ShardId);
-            self.remaining.extend(shards.map(|shard| (shard, None)));
+            self.remaining_shards
+                .extend(shards.map(|shard| (shard, None)));
         }
 
-        while began.elapsed() < RUN_BUDGET
-            && let Some((shard, before)) = self.remaining.pop()
+        while started_at.elapsed() < RUN_BUDGET
+            && let Some((shard, cursor)) = self.remaining_shards.pop()
         {
             match erasures
                 .fleet
-                .redact_audit(shard, self.target, before)
+                .redact_audit(shard, self.target_position, cursor)
                 .await
             {
                 Ok(None) => {},
-                Ok(next) => self.remaining.push((shard, next)),
+                Ok(next) => self.remaining_shards.push((shard, next)),
                 Err(error) => {
                     // The task fails when the erasure is overdue. Other shards go first in the next run.
                     tracing::debug!(%shard, %error, "cannot redact the audit log");
-                    self.remaining.insert(0, (shard, before));
+                    self.remaining_shards.insert(0, (shard, cursor));
                     break;
                 },
             }
         }
 
-        if self.remaining.is_empty() {
-            self.reached = self.target;
-            self.paused_until = Some(end_of_pause(began, Duration::ZERO));
+        if self.remaining_shards.is_empty() {
+            self.completed_position = self.target_position;
+            self.paused_until = Some(end_of_pause(started_at, Duration::ZERO));
         }
-        self.reached
+        self.completed_position
     }
 }

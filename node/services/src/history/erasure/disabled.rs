@@ -50,9 +50,9 @@ impl DisabledStores {
     /// Fails if a disabled store may hold data.
     pub(super) async fn ensure_empty(&self) -> Result<(), String> {
         let stores = self.0.clone();
-        let found =
+        let nonempty_store =
             spawn_blocking(move || stores.into_iter().find(|(_, path)| may_have_files(path)));
-        let Some((setting, path)) = found.await.map_err(|error| error.to_string())? else {
+        let Some((setting, path)) = nonempty_store.await.map_err(|error| error.to_string())? else {
             return Ok(());
         };
         Err(format!(

@@ -76,7 +76,7 @@ impl RunState<'_> {
                     .enumerate()
                     .map(|(index, (action, target))| {
                         let record = firing.result_id(index);
-                        self.act(firing, action, target, action.encode(&payload), record)
+                        self.start_action(firing, action, target, action.encode(&payload), record)
                     })
                     .collect(),
                 Err(error) => vec![reject("Loop", &step.message.topic, error)],
@@ -122,7 +122,7 @@ impl RunState<'_> {
             .as_ref()
             .filter(|_| !step.has_failed());
         let on_error = error_action
-            .and_then(|_| engine.this.upgrade())
+            .and_then(|_| engine.weak_self.upgrade())
             .map(|engine| {
                 let message = Cow::Owned(Message::clone(&step.message));
                 let publisher = self.publisher.clone().into_owned();
@@ -153,7 +153,7 @@ impl RunState<'_> {
         }));
     }
 
-    fn act(
+    fn start_action(
         &mut self,
         firing: Firing<'_>,
         action: &Action,

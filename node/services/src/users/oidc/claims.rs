@@ -72,7 +72,9 @@ impl Claims {
         let is_shared = self.0.get("aud").and_then(Value::as_array);
         let is_shared = is_shared.is_some_and(|clients| clients.len() > 1);
         match self.text("azp") {
-            Some(party) if party != client_id => invalid("it is for another client"),
+            Some(authorized_party) if authorized_party != client_id => {
+                invalid("it is for another client")
+            },
             None if is_shared => invalid("it has several audiences but no `azp` claim"),
             Some(_) | None => Ok(()),
         }

@@ -67,9 +67,10 @@ impl FilterHistory {
         let mut added = groups.to_vec();
         for (index, group) in added.iter_mut().enumerate() {
             group.retain(|filter| {
-                self.0
-                    .last()
-                    .is_some_and(|last| last.get(index).is_none_or(|known| !known.contains(filter)))
+                self.0.last().is_some_and(|last| {
+                    last.get(index)
+                        .is_none_or(|previous_filters| !previous_filters.contains(filter))
+                })
             });
         }
         added
@@ -138,9 +139,9 @@ pub(super) async fn store_filters(queue: &Queue, key: &str, groups: Generation) 
         match append(queue, key, groups.clone()).await {
             Ok(true) => return,
             Ok(false) => {},
-            Err(why) => queue
+            Err(error) => queue
                 .stats
-                .record_error(&format!("cannot store the `in` filters: {why}")),
+                .record_error(&format!("cannot store the `in` filters: {error}")),
         }
         sleep(RETRY_DELAY).await;
     }
@@ -168,11 +169,11 @@ pub(super) async fn load_filters(queue: &Queue, key: &str) -> FilterHistory {
         match queue.host.shared_value(key).await {
             Ok(stored) => break stored,
             Err(_) if failures < QUIET_FAILURES_MAX => failures += 1,
-            Err(why) => {
+            Err(error) => {
                 queue.stats.set_receiving(Some(false));
                 queue
                     .stats
-                    .failed(Direction::In, &format!("{FAILURE}: {why}"));
+                    .failed(Direction::In, &format!("{FAILURE}: {error}"));
             },
         }
         sleep(RETRY_DELAY).await;

@@ -105,9 +105,9 @@ async fn upload(
         query.push(("certificates", mode.to_owned()));
     }
 
-    let earlier = client.get(&IMPORTS, &[]).await?;
+    let earlier_imports = client.get(&IMPORTS, &[]).await?;
     let saves_earlier_keys = args.certificates && !args.reissue && !args.dry_run;
-    for import in items(&earlier, "items") {
+    for import in items(&earlier_imports, "items") {
         if !saves_earlier_keys && count(import, "certificates") > 0 {
             print_error(format!(
                 "an earlier import still holds certificates: save them with `umbel ctl device import --follow {}`",
@@ -123,7 +123,7 @@ async fn upload(
         print_error(text(note));
     }
     if args.dry_run {
-        return conclude(&preview, style);
+        return render_report(&preview, style);
     }
     let [created, updated, _, failed, certificates] = COUNTS.map(|name| count(&preview, name));
     if created + updated + certificates > 0 {
@@ -139,7 +139,7 @@ async fn upload(
         files::prepare(&args.out).map_err(file_error(&args.out))?;
     }
     if saves_earlier_keys {
-        Box::pin(save_earlier_keys(client, &earlier, &args.out)).await?;
+        Box::pin(save_earlier_keys(client, &earlier_imports, &args.out)).await?;
     }
     let id = field(
         &client
@@ -158,10 +158,10 @@ async fn upload(
 /// A repeated import skips the devices whose keys an earlier one holds.
 async fn save_earlier_keys(
     client: &Client,
-    earlier: &Value,
-    out: &Path,
+    earlier_imports: &Value,
+    out_dir: &Path,
 ) -> Result<(), CommandError> {
-    let ids: Vec<_> = items(earlier, "items")
+    let ids: Vec<_> = items(earlier_imports, "items")
         .map(|import| field(import, "id"))
         .collect();
     for id in ids.iter().rev() {
@@ -169,9 +169,9 @@ async fn save_earlier_keys(
         if count(&import, "certificates") > 0 {
             print_error(format!(
                 "saving the certificates of the earlier import {id} in {}",
-                out.display()
+                out_dir.display()
             ));
-            save_certificates(client, id, out).await?;
+            save_certificates(client, id, out_dir).await?;
             delete_saved(client, id).await;
         }
     }
@@ -211,9 +211,9 @@ async fn wait(client: &Client, id: &str) -> Result<Value, CommandError> {
             return Ok(import);
         }
         let [created, updated, unchanged, failed, _] = COUNTS.map(|name| count(&import, name));
-        let done = created + updated + unchanged + failed;
+        let processed_rows = created + updated + unchanged + failed;
         progress.update(format!(
-            "processed {done} of {} rows",
+            "processed {processed_rows} of {} rows",
             field(&import, "total")
         ));
         sleep(POLL_INTERVAL).await;
@@ -266,7 +266,7 @@ async fn follow(
             )
         }));
     }
-    conclude(&import, style)
+    render_report(&import, style)
 }
 
 #[derive(Deserialize)]
@@ -322,10 +322,10 @@ async fn save_certificates(client: &Client, id: &str, out: &Path) -> Result<(), 
 }
 
 /// Prints a preview or a result, and fails unless every row succeeded.
-fn conclude(report: &Value, style: Style) -> Result<CommandOutput, CommandError> {
-    let mut listed = 0_u64;
+fn render_report(report: &Value, style: Style) -> Result<CommandOutput, CommandError> {
+    let mut listed_count = 0_u64;
     for row in items(report, "rows").filter(|row| field(row, "status") == "failed") {
-        listed += 1;
+        listed_count += 1;
         let mut parts = ["line", "id", "detail"]
             .map(|name| field(row, name))
             .to_vec();
@@ -334,18 +334,18 @@ fn conclude(report: &Value, style: Style) -> Result<CommandOutput, CommandError>
     }
 
     let output = style.render(report, show);
-    let failed = count(report, "failed");
+    let failed_count = count(report, "failed");
     let reason = match field(report, "state").as_str() {
         "canceled" => "the import was canceled. Import the file again to continue".to_owned(),
         "interrupted" => format!(
             "the import was interrupted: {}. Import the file again to continue",
             field(report, "reason")
         ),
-        _ if failed > listed => {
-            format!("{failed} rows failed, of which the first {listed} are listed")
+        _ if failed_count > listed_count => {
+            format!("{failed_count} rows failed, of which the first {listed_count} are listed")
         },
-        _ if failed > 0 => format!(
-            "{failed} of {} rows failed: correct them, and import the file again",
+        _ if failed_count > 0 => format!(
+            "{failed_count} of {} rows failed: correct them, and import the file again",
             field(report, "total")
         ),
         _ => return Ok(stdout_output(output)),

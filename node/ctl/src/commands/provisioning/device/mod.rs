@@ -89,12 +89,12 @@ async fn register(folder: &DeviceDir, args: &RegisterArgs) -> Result<(), DeviceC
         }
     }
 
-    let facts = device_facts(args)?;
+    let attributes = device_facts(args)?;
     let trust = Trust::load(args.ca.as_deref())?;
     let server = Server::new(&args.server, trust, provisioning_credentials(args)?)?;
     let key = folder.key(&device, args.key_type)?;
     print_step(format!("key: {}", key.path().display()))?;
-    request_certificate(folder, &server, &device, &key, facts, args.valid_for).await
+    request_certificate(folder, &server, &device, &key, attributes, args.valid_for).await
 }
 
 async fn renew(folder: &DeviceDir, args: &RenewArgs) -> Result<(), DeviceCommandError> {
@@ -158,7 +158,7 @@ fn provisioning_credentials(args: &RegisterArgs) -> Result<ClientCredentials, De
 
 /// Collects the device's attributes from `--facts` and the other options.
 fn device_facts(args: &RegisterArgs) -> Result<Map<String, Value>, DeviceCommandError> {
-    let mut facts = match &args.facts {
+    let mut attributes = match &args.facts {
         None => Map::new(),
         Some(path) => {
             let text = std::fs::read(path).map_err(|error| {
@@ -171,13 +171,13 @@ fn device_facts(args: &RegisterArgs) -> Result<Map<String, Value>, DeviceCommand
     };
 
     if let Some(kind) = &args.kind {
-        facts.insert("device_type".to_owned(), json!(kind));
+        attributes.insert("device_type".to_owned(), json!(kind));
     }
     if args.site.is_some() || args.zone.is_some() {
         let location = json!({ "site_id": args.site, "zone": args.zone });
-        facts.insert("location".to_owned(), location);
+        attributes.insert("location".to_owned(), location);
     }
-    Ok(facts)
+    Ok(attributes)
 }
 
 #[derive(Deserialize)]

@@ -31,7 +31,9 @@ impl Format {
         let accept = headers.get(header::ACCEPT);
         let wants_ndjson =
             accept.is_some_and(|value| value.as_bytes().starts_with(NDJSON.as_bytes()));
-        let requested = parameters.one("format").map(str::to_ascii_lowercase);
+        let requested = parameters
+            .first_value("format")
+            .map(str::to_ascii_lowercase);
         match requested.as_deref() {
             None if wants_ndjson => Ok(Self::Ndjson),
             None | Some("csv") => Ok(Self::Csv),

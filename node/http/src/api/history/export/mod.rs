@@ -97,11 +97,11 @@ pub(super) async fn download(
     let format = Format::from_request(&parameters, &headers)?;
     let metrics = input::metrics(&parameters)?;
 
-    let runs: Vec<_> = match step {
+    let segments: Vec<_> = match step {
         Some(step) if input::zone(&parameters)?.is_some() => {
-            let (_, runs) = input::split_into_steps(&parameters, range, step)?;
-            let runs = runs.into_iter();
-            runs.map(|(range, step)| (range, Some(step))).collect()
+            let (_, segments) = input::split_into_steps(&parameters, range, step)?;
+            let segments = segments.into_iter();
+            segments.map(|(range, step)| (range, Some(step))).collect()
         },
         Some(step) => vec![(input::aligned(range, step), Some(step))],
         None => vec![(range, None)],
@@ -112,8 +112,8 @@ pub(super) async fn download(
     };
 
     let full_range = TimeRange {
-        from: runs.first().map_or(range.from, |(first, _)| first.from),
-        to: runs.last().map_or(range.to, |(last, _)| last.to),
+        from: segments.first().map_or(range.from, |(first, _)| first.from),
+        to: segments.last().map_or(range.to, |(last, _)| last.to),
     };
     let pager = TargetPager::new(DevicePager::new(filter, None), &scope);
     let pager = pager.with_deleted(&services, &parameters, full_range)?;
@@ -125,7 +125,7 @@ pub(super) async fn download(
         scope,
         format,
         metrics,
-        runs,
+        segments,
         pager: subject.is_none().then_some(pager),
         pending: Vec::new(),
         gaps: Gaps::default(),
@@ -147,13 +147,16 @@ pub(super) async fn download(
 
     let headers = head(format, subject.as_ref(), &export.gaps);
     let first = Bytes::from(format.head(step.is_some()).to_owned() + &first);
-    let body = stream::iter([Ok(first)]).chain(export.rest());
+    let body = stream::iter([Ok(first)]).chain(export.into_remaining_stream());
     Ok((headers, Body::from_stream(body)).into_response())
 }
 
 fn device(parameters: &Parameters, filter: &Filter) -> Result<Option<DeviceId>, Problem> {
     let invalid = |detail: String| Problem::invalid("query:device", "malformed", detail);
-    let id = parameters.one("device").map(DeviceId::parse).transpose();
+    let id = parameters
+        .first_value("device")
+        .map(DeviceId::parse)
+        .transpose();
     let id = id.map_err(|error| invalid(error.to_string()))?;
     if id.is_some() && *filter != Filter::default() {
         return Err(invalid("specify either `device` or a filter".to_owned()));
@@ -207,13 +210,13 @@ impl PendingQuery {
             return None;
         };
 
-        let later = Self {
+        let second_half = Self {
             devices,
             range,
             step: self.step,
             after: None,
         };
-        Some([self, later])
+        Some([self, second_half])
     }
 }
 
@@ -224,7 +227,7 @@ struct Export {
     format: Format,
     metrics: Vec<String>,
     /// The ranges with their steps. There are several if the zone's UTC offset changes.
-    runs: Vec<(TimeRange, Option<u64>)>,
+    segments: Vec<(TimeRange, Option<u64>)>,
     /// Source of further devices.
     pager: Option<TargetPager>,
     /// A stack: the next query is last.
@@ -236,15 +239,23 @@ struct Export {
 impl Export {
     fn add(&mut self, devices: &[Target]) {
         // Lines are ordered by device first, so several runs are read one device at a time.
-        let batch_size = if self.runs.len() > 1 { 1 } else { usize::MAX };
+        let batch_size = if self.segments.len() > 1 {
+            1
+        } else {
+            usize::MAX
+        };
         for devices in devices.chunks(batch_size).rev() {
-            self.pending
-                .extend(self.runs.iter().rev().map(|(range, step)| PendingQuery {
-                    devices: devices.to_vec(),
-                    range: *range,
-                    step: *step,
-                    after: None,
-                }));
+            self.pending.extend(
+                self.segments
+                    .iter()
+                    .rev()
+                    .map(|(range, step)| PendingQuery {
+                        devices: devices.to_vec(),
+                        range: *range,
+                        step: *step,
+                        after: None,
+                    }),
+            );
         }
     }
 
@@ -272,17 +283,20 @@ impl Export {
             };
 
             let lines = self.format.lines(&result, &pending.devices);
-            self.pending.extend(result.cut.map(|cut| {
+            self.pending.extend(result.cut.map(|cutoff| {
                 PendingQuery {
                     // Skip the finished devices.
                     devices: pending
                         .devices
                         .into_iter()
-                        .skip(cut.device as usize)
+                        .skip(cutoff.device as usize)
                         .collect(),
                     range: pending.range,
                     step: pending.step,
-                    after: Some(Position { device: 0, ..cut }),
+                    after: Some(Position {
+                        device: 0,
+                        ..cutoff
+                    }),
                 }
             }));
             return Ok(Some(lines));
@@ -311,7 +325,7 @@ impl Export {
         }
     }
 
-    fn rest(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    fn into_remaining_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
         stream::try_unfold(Some(self), async |export| {
             let Some(mut export) = export else {
                 return Ok(None);

@@ -300,20 +300,20 @@ impl Connections {
     /// Reattaches the proxies of a shard whose owner has changed. Only the first ones retry while the
     /// owner loads the shard.
     pub(crate) fn attach_moved(self: &Arc<Self>, shard: ShardId) {
-        let this = Arc::clone(self);
+        let connections = Arc::clone(self);
         tokio::spawn(critical("proxy_reattach", async move {
-            let this = &this;
+            let connections = &connections;
             let reattach = |proxy: Arc<Mailbox>| async move {
                 consume_budget().await;
                 let epoch = proxy.epoch();
                 if proxy.is_proxy()
-                    && !this.is_owner_unchanged(&proxy, epoch)
+                    && !connections.is_owner_unchanged(&proxy, epoch)
                     && begin_reattach(&proxy, epoch)
                 {
-                    this.retry_attach(&proxy, epoch).await;
+                    connections.retry_attach(&proxy, epoch).await;
                 }
             };
-            stream::iter(this.connected.of_shard(shard))
+            stream::iter(connections.connected.of_shard(shard))
                 .for_each_concurrent(ATTACHING_MAX, reattach)
                 .await;
         }));

@@ -57,7 +57,7 @@ impl Routing {
     /// Starts advertising. Call once. Does nothing on a standalone node.
     pub(crate) fn start_routes(self: &Arc<Self>) {
         if !self.common.is_standalone() {
-            let routing = Weak::clone(&self.this);
+            let routing = Weak::clone(&self.weak_self);
             let mut known_peers = BTreeSet::new();
             Task::new("mqtt_route_peers")
                 .on(self.common.nodes.changes())
@@ -181,7 +181,8 @@ impl Routing {
     /// messages are broadcast, so a starting node should not get clients yet.
     pub(crate) fn knows_routes(&self) -> bool {
         let was_complete = &self.routes.was_complete;
-        if !was_complete.load(Ordering::Acquire) && self.routes.table.read().blind() == 0 {
+        if !was_complete.load(Ordering::Acquire) && self.routes.table.read().flood_dest_count() == 0
+        {
             was_complete.store(true, Ordering::Release);
         }
         was_complete.load(Ordering::Acquire)
@@ -258,7 +259,7 @@ impl Routing {
         }
         let (remote_filters, flood_dests) = {
             let table = self.routes.table.read();
-            (table.len(), table.blind())
+            (table.len(), table.flood_dest_count())
         };
         metrics::record_routes(&metrics::RouteStats {
             remote_filters,
@@ -278,7 +279,7 @@ impl Routing {
             &self.routes.acked_versions.borrow(),
             &self.common.nodes.peers(),
             version,
-        ) && self.routes.table.read().blind() == 0
+        ) && self.routes.table.read().flood_dest_count() == 0
     }
 
     /// Counts the messages in the retry queues.
@@ -327,7 +328,7 @@ fn watch_peers(routing: &Weak<Routing>, known_peers: &mut BTreeSet<NodeId>) -> t
         if known_peers.insert(peer.node) {
             tokio::spawn(critical(
                 "route_advertiser",
-                advertise_to(Weak::clone(&routing.this), peer.node),
+                advertise_to(Weak::clone(&routing.weak_self), peer.node),
             ));
         }
     }

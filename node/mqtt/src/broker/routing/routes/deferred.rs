@@ -59,7 +59,7 @@ impl Routing {
         if is_first {
             tokio::spawn(critical(
                 "deferred_messages",
-                drain_queue(Weak::clone(&self.this), target),
+                drain_queue(Weak::clone(&self.weak_self), target),
             ));
         }
 
@@ -117,7 +117,7 @@ impl Routing {
 
         let target = RetryTarget::Node(node, boot);
         let (pending, is_first) = self.routes.retry_queues.add(target, recipients, envelope);
-        if pending.known().is_some() {
+        if pending.outcome_if_ready().is_some() {
             self.drop_for_node(node, recipients, envelope);
             self.abandon_node(node, boot);
             return Outcome::NoMatch;
@@ -126,7 +126,7 @@ impl Routing {
         if is_first {
             tokio::spawn(critical(
                 "deferred_messages",
-                drain_queue(Weak::clone(&self.this), target),
+                drain_queue(Weak::clone(&self.weak_self), target),
             ));
         }
         Outcome::Done
@@ -136,7 +136,7 @@ impl Routing {
     fn drop_for_node(&self, node: NodeId, recipients: Recipients, envelope: &Envelope) {
         metrics::dropped(DropReason::NodeUnreachable, 1);
         if let Some((device, missed)) = source_of(&envelope.message)
-            && (recipients.own || self.gateway_of(&device.clone().into()) == Some(node))
+            && (recipients.includes_device || self.gateway_of(&device.clone().into()) == Some(node))
         {
             self.common.resends.add(device, missed);
         }
@@ -172,8 +172,8 @@ impl Routing {
             RetryTarget::Owner(shard) => self.deliver_to_owner(shard, envelope, recipients),
             RetryTarget::Node(node, boot) if self.may_still_live(node, boot) => {
                 let node_recipients = NodeRecipients {
-                    clean: recipients.sessions,
-                    own: if recipients.own {
+                    has_clean_sessions: recipients.includes_sessions,
+                    own_topic: if recipients.includes_device {
                         OwnTopicScope::Here
                     } else {
                         OwnTopicScope::None
@@ -209,9 +209,13 @@ impl Routing {
         recipients: Recipients,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         let deliver = envelope.deliver(&NodeRecipients {
-            clean: false,
-            shards: recipients.sessions.then_some(shard).into_iter().collect(),
-            own: if recipients.own {
+            has_clean_sessions: false,
+            shards: recipients
+                .includes_sessions
+                .then_some(shard)
+                .into_iter()
+                .collect(),
+            own_topic: if recipients.includes_device {
                 OwnTopicScope::Everywhere
             } else {
                 OwnTopicScope::None
@@ -336,11 +340,15 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
 }
 
 fn outcome_of(response: Result<PeerResponse, PeerError>) -> Outcome {
-    let Ok(PeerResponse::Routes(words::RouteResponse::Delivered { own, shards, .. })) = response
+    let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
+        own: own_topic_outcome,
+        shards,
+        ..
+    })) = response
     else {
         return Outcome::Unavailable;
     };
     let shards = shards.into_iter().map(|(_, outcome)| outcome);
-    let outcomes = shards.chain([own]).map(Outcome::from);
+    let outcomes = shards.chain([own_topic_outcome]).map(Outcome::from);
     outcomes.fold(Outcome::NoMatch, Outcome::and)
 }

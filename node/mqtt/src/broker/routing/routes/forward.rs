@@ -36,17 +36,17 @@ pub(in crate::broker) const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// The recipients of a message on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NodeRecipients {
-    pub(super) clean: bool,
+    pub(super) has_clean_sessions: bool,
     pub(super) shards: Vec<ShardId>,
-    pub(super) own: OwnTopicScope,
+    pub(super) own_topic: OwnTopicScope,
 }
 
 impl NodeRecipients {
     /// Returns the recipients that exist only in the node's memory.
     pub(super) fn volatile(&self) -> Recipients {
         Recipients {
-            sessions: self.clean,
-            own: self.own == OwnTopicScope::Here,
+            includes_sessions: self.has_clean_sessions,
+            includes_device: self.own_topic == OwnTopicScope::Here,
         }
     }
 }
@@ -78,13 +78,18 @@ impl DeliveryPlan {
     /// Returns a relay without the gateways that this node serves, if the device's shard has left this
     /// node since the plan was made.
     fn relay_after_move(&self, node_id: NodeId, topic: &str) -> Option<Relay> {
-        if !self.own_durable || !self.deferred.values().any(|recipients| recipients.own) {
+        if !self.own_durable
+            || !self
+                .deferred
+                .values()
+                .any(|recipients| recipients.includes_device)
+        {
             return None;
         }
         let served = self
             .by_node
             .iter()
-            .filter(|(_, recipients)| recipients.own == OwnTopicScope::Here);
+            .filter(|(_, recipients)| recipients.own_topic == OwnTopicScope::Here);
         Some(Relay {
             client: device_of(topic, self.relay.as_deref())?,
             except: served
@@ -158,7 +163,7 @@ impl Routing {
         let local = LocalCommits {
             rows,
             own_shard,
-            is_deferred: queued.known().is_none(),
+            is_deferred: queued.outcome_if_ready().is_none(),
         };
 
         // A session that was unloaded before the enqueue did not get the message.
@@ -194,7 +199,7 @@ impl Routing {
         for dest in &matches.dests {
             let shard = match dest {
                 Dest::Node(node) => {
-                    plan.part(*node).clean = true;
+                    plan.part(*node).has_clean_sessions = true;
                     continue;
                 },
                 Dest::Shard(shard) => *shard,
@@ -224,13 +229,15 @@ impl Routing {
                     plan.own_durable = true;
                     match self.gateway_of(&client) {
                         Some(node) if node == self.routes.node_id => plan.own_clean = true,
-                        Some(node) => plan.part(node).own = OwnTopicScope::Here,
+                        Some(node) => plan.part(node).own_topic = OwnTopicScope::Here,
                         None => {},
                     }
                 },
                 ShardRoute::Remote(node) => {
-                    let before =
-                        std::mem::replace(&mut plan.part(node).own, OwnTopicScope::Everywhere);
+                    let before = std::mem::replace(
+                        &mut plan.part(node).own_topic,
+                        OwnTopicScope::Everywhere,
+                    );
                     plan.second_request = (before == OwnTopicScope::Here).then_some(node);
                 },
                 ShardRoute::Unavailable => plan.defer(shard, Recipients::OWN),
@@ -245,18 +252,21 @@ impl Routing {
     fn plan_relay(&self, plan: &mut DeliveryPlan, topic: &str, gateways: &[(NodeId, Option<u8>)]) {
         plan.own_clean = true;
         let relay_level = gateways.iter().filter_map(|(_, level)| *level).min();
-        let mut except = Vec::new();
+        let mut excluded_nodes = Vec::new();
         for (node, level) in gateways {
             if level.is_none() || *level != relay_level {
-                plan.part(*node).own = OwnTopicScope::Here;
-                except.push(*node);
+                plan.part(*node).own_topic = OwnTopicScope::Here;
+                excluded_nodes.push(*node);
             }
         }
 
         let client = relay_level.and_then(|level| topic.split('/').nth(usize::from(level)));
         if let Some(Ok(client)) = client.map(ClientId::parse) {
-            except.push(self.routes.node_id);
-            plan.relay = Some(Arc::new(Relay { client, except }));
+            excluded_nodes.push(self.routes.node_id);
+            plan.relay = Some(Arc::new(Relay {
+                client,
+                except: excluded_nodes,
+            }));
         }
     }
 
@@ -402,9 +412,9 @@ impl Routing {
                 combined = combined.and(Pending::Ready(
                     self.wait_for_node(*node, volatile, &envelope),
                 ));
-                node_recipients.clean = false;
-                if volatile.own {
-                    node_recipients.own = OwnTopicScope::None;
+                node_recipients.has_clean_sessions = false;
+                if volatile.includes_device {
+                    node_recipients.own_topic = OwnTopicScope::None;
                 }
             }
         }
@@ -448,7 +458,7 @@ impl Routing {
         };
 
         let recipients = NodeRecipients {
-            own: OwnTopicScope::Here,
+            own_topic: OwnTopicScope::Here,
             ..NodeRecipients::default()
         };
         let plan = DeliveryPlan {
@@ -505,8 +515,8 @@ mod tests {
             own_durable: true,
             ..DeliveryPlan::default()
         };
-        plan.part(NodeId(2)).own = OwnTopicScope::Here;
-        plan.part(NodeId(3)).clean = true;
+        plan.part(NodeId(2)).own_topic = OwnTopicScope::Here;
+        plan.part(NodeId(3)).has_clean_sessions = true;
         assert_eq!(plan.relay_after_move(NodeId(1), topic), None);
 
         plan.defer(ShardId(0), Recipients::OWN);

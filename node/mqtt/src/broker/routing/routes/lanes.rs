@@ -63,37 +63,37 @@ pub(super) enum RetryTarget {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Recipients {
     /// The durable sessions of a shard, or the clean sessions of a node.
-    pub(super) sessions: bool,
+    pub(super) includes_sessions: bool,
     /// The device the topic belongs to.
-    pub(super) own: bool,
+    pub(super) includes_device: bool,
 }
 
 impl Recipients {
     pub(super) const SESSIONS: Self = Self {
-        sessions: true,
-        own: false,
+        includes_sessions: true,
+        includes_device: false,
     };
     pub(super) const OWN: Self = Self {
-        sessions: false,
-        own: true,
+        includes_sessions: false,
+        includes_device: true,
     };
 
     pub(super) const fn is_none(self) -> bool {
-        !(self.sessions || self.own)
+        !(self.includes_sessions || self.includes_device)
     }
 
     const fn without(self, other: Self) -> Self {
         Self {
-            sessions: self.sessions && !other.sessions,
-            own: self.own && !other.own,
+            includes_sessions: self.includes_sessions && !other.includes_sessions,
+            includes_device: self.includes_device && !other.includes_device,
         }
     }
 }
 
 impl std::ops::BitOrAssign for Recipients {
     fn bitor_assign(&mut self, other: Self) {
-        self.sessions |= other.sessions;
-        self.own |= other.own;
+        self.includes_sessions |= other.includes_sessions;
+        self.includes_device |= other.includes_device;
     }
 }
 
@@ -102,14 +102,14 @@ impl Envelope {
         Deliver {
             id: self.id,
             message: Arc::clone(&self.message),
-            clean: recipients.clean,
+            clean: recipients.has_clean_sessions,
             shards: recipients.shards.clone(),
-            own: match (&recipients.own, &self.relay, &self.relay_id) {
+            own: match (&recipients.own_topic, &self.relay, &self.relay_id) {
                 (OwnTopicScope::Everywhere, Some(relay), _) => {
                     OwnTopicScope::Relay(Arc::clone(relay))
                 },
                 (OwnTopicScope::Here, _, Some(id)) => OwnTopicScope::Relayed(Arc::clone(id)),
-                (own, ..) => own.clone(),
+                (scope, ..) => scope.clone(),
             },
             should_retry: self.retry_policy.retries(),
         }
@@ -332,14 +332,14 @@ impl RetryQueues {
             RetryTarget::Owner(_) => usize::MAX,
             RetryTarget::Node(..) => NODE_BATCH_BYTES,
         };
-        let fits = |waiting: &&Waiting| {
+        let fits_in_batch = |waiting: &&Waiting| {
             let has_space = remaining_bytes > 0;
             remaining_bytes = remaining_bytes.saturating_sub(cost(&waiting.envelope.message));
             has_space
         };
         waiting
             .take(limit)
-            .take_while(fits)
+            .take_while(fits_in_batch)
             .map(|waiting| (waiting.envelope.clone(), waiting.recipients))
             .collect()
     }

@@ -104,7 +104,7 @@ impl LocalFilters {
 
     /// Stops advertising a destination, without withdrawing its filters. The next owner's snapshot
     /// replaces them.
-    pub(super) fn renounce(&mut self, dest: Dest) {
+    pub(super) fn remove_claim(&mut self, dest: Dest) {
         self.claims.remove(&dest);
     }
 

@@ -19,7 +19,7 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
 impl Routing {
     pub(super) fn start_route_sweeps(&self) {
-        let routing = Weak::clone(&self.this);
+        let routing = Weak::clone(&self.weak_self);
         let sweep = move || {
             let Some(routing) = routing.upgrade() else {
                 return Next::Stop;
@@ -41,7 +41,8 @@ impl Routing {
     /// Records that all durable sessions of a shard are loaded in this term.
     pub(crate) fn shard_ready(&self, shard: ShardId, term: Term) {
         Arc::make_mut(&mut *self.routes.loaded_shards.write()).insert(shard, term);
-        self.routes.change_table(|table| table.gained(shard, term));
+        self.routes
+            .change_table(|table| table.on_shard_gained(shard, term));
         self.routes
             .change(|local| local.claim(Dest::Shard(shard), term));
     }
@@ -53,7 +54,7 @@ impl Routing {
             return;
         }
         let dest = Dest::Shard(shard);
-        self.routes.change(|local| local.renounce(dest));
+        self.routes.change(|local| local.remove_claim(dest));
         let mut after = None;
         while let Some(last) = self.copy_to_table(shard, after.as_ref()) {
             after = Some(last);

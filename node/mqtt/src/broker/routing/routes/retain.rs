@@ -125,7 +125,7 @@ impl TopicQueues {
     }
 
     /// Pops a topic's first message. Returns its completer and whether more are queued.
-    fn done(&self, topic: &str) -> (Option<Completer>, bool) {
+    fn pop_finished(&self, topic: &str) -> (Option<Completer>, bool) {
         let mut waiting = self.queues.lock();
         let Queues { topics, bytes } = &mut *waiting;
         let Some(queue) = topics.get_mut(topic) else {
@@ -172,7 +172,7 @@ impl Routing {
             Added::First(pending) => {
                 tokio::spawn(critical(
                     "retained_writes",
-                    drain_topic(Weak::clone(&self.this), topic),
+                    drain_topic(Weak::clone(&self.weak_self), topic),
                 ));
                 pending
             },
@@ -350,12 +350,12 @@ impl Routing {
             return page;
         };
 
-        let moment = self.common.moment();
+        let now = self.common.current_moment();
         let limit = request.limit.min(PAGE_MESSAGES);
         let shards = self.common.ledger.shards();
         let (topics, next) =
             self.retained
-                .topics(&filter, request.after.as_deref(), limit, moment.wall);
+                .topics(&filter, request.after.as_deref(), limit, now.wall);
         page.next = next;
 
         let mut bytes = 0;
@@ -367,9 +367,9 @@ impl Routing {
             }
             if request.shards.contains(&ShardId::for_key(&topic, shards)) {
                 let message = if request.committed {
-                    self.retained.get(&topic, moment)
+                    self.retained.get(&topic, now)
                 } else {
-                    self.retained.latest(&topic, moment)
+                    self.retained.latest(&topic, now)
                 };
                 if let Some(message) = message {
                     bytes += cost(&message);
@@ -380,8 +380,8 @@ impl Routing {
         }
 
         // Check after reading, so that a shard lost meanwhile is not included.
-        let unserved = request.shards.iter().filter(|shard| !is_served(shard));
-        page.refused = unserved.copied().collect();
+        let unserved_shards = request.shards.iter().filter(|shard| !is_served(shard));
+        page.refused = unserved_shards.copied().collect();
         if !page.refused.is_empty() {
             page.messages.retain(|message| {
                 !page
@@ -465,7 +465,7 @@ async fn drain_topic(routing: Weak<Routing>, topic: String) {
             routing.fan_out(message, retry_policy, retain_outcome.into())
         };
 
-        let (completer, has_more) = routing.routes.topics.done(&topic);
+        let (completer, has_more) = routing.routes.topics.pop_finished(&topic);
         if let Some(completer) = completer {
             drop(start(Box::pin(async move {
                 completer.settle(pending.settled().await);
@@ -498,7 +498,7 @@ mod tests {
         };
         let taken = (0..100).filter(|number| add(*number)).count();
         assert!((60..64).contains(&taken), "{taken}");
-        let (settler, _) = topics.done("topic/0");
+        let (settler, _) = topics.pop_finished("topic/0");
         assert!(settler.is_some());
         assert!(
             add(100) && !add(101),

@@ -30,8 +30,8 @@ use crate::broker::{
 /// The outcome for each class of recipients.
 #[derive(Clone)]
 pub(in crate::broker) struct PendingDelivery {
-    others: Pending,
-    own: Pending,
+    other_recipients: Pending,
+    own_topic: Pending,
     shards: Vec<(ShardId, Pending)>,
 }
 
@@ -81,10 +81,10 @@ impl Routing {
         }
 
         let deliver = envelope.deliver(&NodeRecipients {
-            own: OwnTopicScope::Everywhere,
+            own_topic: OwnTopicScope::Everywhere,
             ..NodeRecipients::default()
         });
-        self.serve_delivery(self.routes.node_id, &deliver).own
+        self.serve_delivery(self.routes.node_id, &deliver).own_topic
     }
 
     /// Schedules the current delta behind one from a former owner, which may be outdated.
@@ -104,37 +104,37 @@ impl Routing {
         }
     }
 
-    fn serve_delivery(self: &Arc<Self>, from: NodeId, deliver: &Deliver) -> PendingDelivery {
-        let needs_dedup = deliver.message.qos > Qos::AtMostOnce;
-        let sessions_key = (from, deliver.id, false);
-        let device_key = (from, deliver.id, true);
+    fn serve_delivery(self: &Arc<Self>, from: NodeId, request: &Deliver) -> PendingDelivery {
+        let needs_dedup = request.message.qos > Qos::AtMostOnce;
+        let sessions_key = (from, request.id, false);
+        let device_key = (from, request.id, true);
         let mut outcomes = Vec::new();
         let mut fresh_shards = Vec::new();
         let loaded_shards = self.routes.loaded_shards();
-        for shard in &deliver.shards {
+        for shard in &request.shards {
             match self.deduplicate(&loaded_shards, *shard, &sessions_key, needs_dedup) {
                 DedupResult::Fresh => fresh_shards.push(*shard),
                 DedupResult::Known(pending) => outcomes.push((*shard, pending)),
             }
         }
 
-        let mut own = Pending::Ready(Outcome::NoMatch);
-        let own_route = match self.own_topic_route(&loaded_shards, deliver, &device_key) {
+        let mut own_topic = Pending::Ready(Outcome::NoMatch);
+        let own_route = match self.own_topic_route(&loaded_shards, request, &device_key) {
             Ok(own_route) => own_route,
             Err(pending) => {
-                own = pending;
+                own_topic = pending;
                 OwnTopicRoute::default()
             },
         };
 
         let scope = Scope {
-            clean: deliver.clean && self.is_first(deliver, sessions_key),
+            clean: request.clean && self.is_first(request, sessions_key),
             durable: Shards::Of(&loaded_shards, Choice::Only(&fresh_shards)),
             own_clean: own_route.is_local,
             own_durable: own_route.shard.is_some(),
         };
-        let envelope = Envelope::from(deliver);
-        let (matched, enqueued) = self.deliver_local(from, &envelope, &scope);
+        let envelope = Envelope::from(request);
+        let (match_outcome, enqueued) = self.deliver_local(from, &envelope, &scope);
 
         // A node that lost or just regained the shard must not even report that there are no
         // subscribers.
@@ -143,11 +143,11 @@ impl Routing {
                 return Pending::Ready(Outcome::Unavailable);
             }
             let rows = enqueued.rows.iter().filter(|(other, _)| *other == shard);
-            rows.fold(Pending::Ready(matched), |combined, (_, commit)| {
+            rows.fold(Pending::Ready(match_outcome), |combined, (_, commit)| {
                 combined.and(commit.clone())
             })
         };
-        let remember = |shard: ShardId, key: DedupKey, outcome: &Pending| {
+        let remember_outcome = |shard: ShardId, key: DedupKey, outcome: &Pending| {
             if needs_dedup {
                 let dest = Dest::Shard(shard);
                 self.routes.recent.remember(dest, key, outcome.clone());
@@ -156,21 +156,21 @@ impl Routing {
 
         for shard in fresh_shards {
             let outcome = shard_outcome(shard);
-            remember(shard, sessions_key, &outcome);
+            remember_outcome(shard, sessions_key, &outcome);
             outcomes.push((shard, outcome));
         }
         if let Some(shard) = own_route.shard {
-            own = shard_outcome(shard);
+            own_topic = shard_outcome(shard);
             if let Some(node) = own_route.gateway {
                 let id = needs_dedup.then(|| relay_id(shard, &device_key));
-                own = own.and(self.forward_to_gateway(node, &envelope, id));
+                own_topic = own_topic.and(self.forward_to_gateway(node, &envelope, id));
             }
-            remember(shard, device_key, &own);
+            remember_outcome(shard, device_key, &own_topic);
         }
 
         PendingDelivery {
-            others: Pending::Ready(matched).and(enqueued.queued),
-            own,
+            other_recipients: Pending::Ready(match_outcome).and(enqueued.queued),
+            own_topic,
             shards: outcomes,
         }
     }
@@ -279,7 +279,7 @@ impl Routing {
         let mut receivers = self
             .router
             .receivers(&message.topic, publisher, scope, |_group| {});
-        let matched = if receivers.is_empty() {
+        let match_outcome = if receivers.is_empty() {
             Outcome::NoMatch
         } else {
             Outcome::Done
@@ -289,7 +289,7 @@ impl Routing {
         let is_retry = |shard| {
             let mut keys = [false, true]
                 .into_iter()
-                .map(|own| (from, envelope.id, own));
+                .map(|is_own_topic| (from, envelope.id, is_own_topic));
             keys.any(|key| self.routes.recent.contains(Dest::Shard(shard), &key))
         };
         if message.qos > Qos::AtMostOnce {
@@ -304,7 +304,10 @@ impl Routing {
                 &mut receivers,
             );
         }
-        (matched, self.enqueue_in_order(from, envelope, receivers))
+        (
+            match_outcome,
+            self.enqueue_in_order(from, envelope, receivers),
+        )
     }
 }
 
@@ -328,7 +331,7 @@ impl From<&Deliver> for Envelope {
 impl PendingDelivery {
     /// Whether the message is a running broadcast, or waits for one.
     pub(super) fn is_deferred(&self) -> bool {
-        self.others.known().is_none()
+        self.other_recipients.outcome_if_ready().is_none()
     }
 
     pub(super) async fn reply(self) -> RouteResponse {
@@ -337,8 +340,8 @@ impl PendingDelivery {
             shards.push((shard, pending.outcome().await.into()));
         }
         RouteResponse::Delivered {
-            others: self.others.outcome().await.into(),
-            own: self.own.outcome().await.into(),
+            others: self.other_recipients.outcome().await.into(),
+            own: self.own_topic.outcome().await.into(),
             shards,
         }
     }

@@ -75,7 +75,7 @@ impl Routing {
     ) -> Settled {
         let device = device_of(&envelope.message.topic, envelope.relay.as_deref());
         let own_shard = device.map(|client| self.common.shard_of(&client));
-        let own = local_commits.own_shard;
+        let own_topic_shard = local_commits.own_shard;
         let is_deferred = local_commits.is_deferred;
 
         let rows = merge_by_shard(local_commits.rows)
@@ -87,7 +87,7 @@ impl Routing {
                     reservations.push(routing.reserve(shard, routing.routes.node_id));
                 }
                 async move {
-                    let mut failed = Failed::default();
+                    let mut failures = Failed::default();
                     let outcome = envelope.retry_policy.classify(pending.outcome().await);
                     if !outcome.is_done() && routing.routes.is_loaded(shard) {
                         routing.routes.recent.remember_failure(
@@ -97,12 +97,12 @@ impl Routing {
                     }
 
                     let recipients = Recipients {
-                        sessions: true,
-                        own: own == Some(shard),
+                        includes_sessions: true,
+                        includes_device: own_topic_shard == Some(shard),
                     };
-                    let outcome = failed.record(shard, recipients, outcome);
+                    let outcome = failures.record(shard, recipients, outcome);
                     Settled::new(outcome)
-                        .and(routing.try_again(envelope, failed, reservations).await)
+                        .and(routing.try_again(envelope, failures, reservations).await)
                 }
             });
 
@@ -114,16 +114,21 @@ impl Routing {
              }| {
                 let routing = &self;
                 async move {
-                    let mut failed = Failed::default();
+                    let mut failures = Failed::default();
                     let first_response = response.await;
                     let mut reservations = Vec::new();
                     if matches!(
                         first_response,
                         Ok(PeerResponse::Routes(words::RouteResponse::InProgress))
                     ) {
-                        let own =
-                            own_shard.filter(|_| node_recipients.own == OwnTopicScope::Everywhere);
-                        for shard in node_recipients.shards.iter().copied().chain(own) {
+                        let own_topic_shard = own_shard
+                            .filter(|_| node_recipients.own_topic == OwnTopicScope::Everywhere);
+                        for shard in node_recipients
+                            .shards
+                            .iter()
+                            .copied()
+                            .chain(own_topic_shard)
+                        {
                             reservations.push(routing.reserve(shard, node));
                         }
                     }
@@ -135,7 +140,7 @@ impl Routing {
                     let mut outcome = evaluate_response(
                         &node_recipients,
                         response,
-                        &mut failed,
+                        &mut failures,
                         own_shard,
                         envelope.retry_policy,
                     );
@@ -147,7 +152,7 @@ impl Routing {
                         ));
                     }
                     Settled::new(outcome)
-                        .and(routing.try_again(envelope, failed, reservations).await)
+                        .and(routing.try_again(envelope, failures, reservations).await)
                 }
             },
         );
@@ -213,28 +218,28 @@ fn merge_by_shard(mut commits: Vec<(ShardId, Pending)>) -> Vec<(ShardId, Pending
 fn evaluate_response(
     recipients: &NodeRecipients,
     response: Result<PeerResponse, PeerError>,
-    failed: &mut Failed,
+    failures: &mut Failed,
     own_shard: Option<ShardId>,
     retry_policy: RetryPolicy,
 ) -> Outcome {
     let mut outcome = Outcome::NoMatch;
     if let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
-        others,
-        own,
+        others: others_outcome,
+        own: own_topic_outcome,
         shards,
     })) = response
     {
-        outcome = outcome.and(others.into());
+        outcome = outcome.and(others_outcome.into());
         for (shard, shard_outcome) in shards {
             let shard_outcome = retry_policy.classify(shard_outcome.into());
-            outcome = outcome.and(failed.record(shard, Recipients::SESSIONS, shard_outcome));
+            outcome = outcome.and(failures.record(shard, Recipients::SESSIONS, shard_outcome));
         }
         outcome = outcome.and(match own_shard {
-            Some(shard) => failed.record(shard, Recipients::OWN, own.into()),
-            None => own.into(),
+            Some(shard) => failures.record(shard, Recipients::OWN, own_topic_outcome.into()),
+            None => own_topic_outcome.into(),
         });
 
-        let is_accepted = failed.unavailable.is_empty() && failed.rejected.is_empty();
+        let is_accepted = failures.unavailable.is_empty() && failures.rejected.is_empty();
         metrics::forwarded(if is_accepted && outcome.is_done() {
             Forwarded::Done
         } else {
@@ -245,10 +250,10 @@ fn evaluate_response(
 
     metrics::forwarded(Forwarded::Lost);
     for shard in &recipients.shards {
-        failed.record(*shard, Recipients::SESSIONS, Outcome::Unavailable);
+        failures.record(*shard, Recipients::SESSIONS, Outcome::Unavailable);
     }
-    if let Some(shard) = own_shard.filter(|_| recipients.own == OwnTopicScope::Everywhere) {
-        failed.record(shard, Recipients::OWN, Outcome::Unavailable);
+    if let Some(shard) = own_shard.filter(|_| recipients.own_topic == OwnTopicScope::Everywhere) {
+        failures.record(shard, Recipients::OWN, Outcome::Unavailable);
     }
     outcome
 }

@@ -97,7 +97,7 @@ pub(in crate::broker) struct RouteTable {
     /// Filters on configured device topics, by destination and level of the client ID.
     devices: Trie<(Dest, u8), DirectEntry>,
     /// Number of stale entries.
-    stale: usize,
+    stale_entries: usize,
     cursors: [SweepCursor; 3],
     sources: BTreeMap<Dest, Source>,
     stream_positions: BTreeMap<NodeId, StreamPosition>,
@@ -105,12 +105,12 @@ pub(in crate::broker) struct RouteTable {
     connected: Vec<NodeId>,
     /// Nodes that count as dead but may return with their connections. Their shared subscription
     /// members get no messages.
-    gone: Vec<NodeId>,
+    dead_nodes: Vec<NodeId>,
     /// Destinations that get every message.
     flood_dests: Vec<Dest>,
     generation: Generation,
     /// Number of times that a shard left this node.
-    losses: u64,
+    shard_losses: u64,
 }
 
 /// The result of applying an advertisement.
@@ -130,15 +130,15 @@ impl RouteTable {
             direct: Trie::new(),
             shared: Trie::new(),
             devices: Trie::new(),
-            stale: 0,
+            stale_entries: 0,
             cursors: Default::default(),
             sources: BTreeMap::new(),
             stream_positions: BTreeMap::new(),
             connected: Vec::new(),
-            gone: Vec::new(),
+            dead_nodes: Vec::new(),
             flood_dests: Vec::new(),
             generation: Generation::default(),
-            losses: 0,
+            shard_losses: 0,
         };
         table.update_blind();
         table
@@ -146,17 +146,17 @@ impl RouteTable {
 
     pub(super) const fn len(&self) -> usize {
         self.direct.subscribers() + self.shared.subscribers() + self.devices.subscribers()
-            - self.stale
+            - self.stale_entries
     }
 
     /// Returns how often a shard left this node. If the value changed during a lookup, repeat the
     /// lookup.
     pub(in crate::broker) const fn losses(&self) -> u64 {
-        self.losses
+        self.shard_losses
     }
 
     /// Counts the destinations that get every message.
-    pub(super) const fn blind(&self) -> usize {
+    pub(super) const fn flood_dest_count(&self) -> usize {
         self.flood_dests.len()
     }
 
@@ -227,11 +227,11 @@ impl RouteTable {
 
     fn is_eligible(&self, dest: &Dest, member: &Member) -> bool {
         self.is_live(dest, member.generation)
-            && !matches!(dest, Dest::Node(node) if self.gone.contains(node))
+            && !matches!(dest, Dest::Node(node) if self.dead_nodes.contains(node))
     }
 
     fn is_live(&self, dest: &Dest, generation: Generation) -> bool {
-        self.stale == 0
+        self.stale_entries == 0
             || self
                 .sources
                 .get(dest)
@@ -290,7 +290,7 @@ impl RouteTable {
             selected.map(|peer| peer.node).collect()
         };
         self.connected = nodes_with(Reachability::Connected);
-        self.gone = nodes_with(Reachability::Gone);
+        self.dead_nodes = nodes_with(Reachability::Gone);
         self.update_blind();
     }
 
@@ -306,7 +306,7 @@ impl RouteTable {
     fn forget_all(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             self.stream_positions.remove(node);
-            self.stale += self
+            self.stale_entries += self
                 .sources
                 .remove(&Dest::Node(*node))
                 .map_or(0, |old| old.entries);
@@ -314,7 +314,7 @@ impl RouteTable {
     }
 
     /// Records that this node loaded a shard in `term`, so the local router has its subscriptions.
-    pub(super) fn gained(&mut self, shard: ShardId, term: Term) {
+    pub(super) fn on_shard_gained(&mut self, shard: ShardId, term: Term) {
         let dest = Dest::Shard(shard);
         // Recovery took so long that a newer owner has already advertised.
         if self
@@ -329,7 +329,7 @@ impl RouteTable {
             is_complete: true,
             ..Source::new(self.node_id, term, self.next_generation())
         };
-        self.stale += self
+        self.stale_entries += self
             .sources
             .insert(dest, source)
             .map_or(0, |old| old.entries);
@@ -349,7 +349,7 @@ impl RouteTable {
             return;
         }
 
-        self.losses += 1;
+        self.shard_losses += 1;
         for (route, connected) in routes {
             self.put(
                 self.node_id,
@@ -363,28 +363,33 @@ impl RouteTable {
     }
 
     pub(super) const fn has_stale(&self) -> bool {
-        self.stale > 0
+        self.stale_entries > 0
     }
 
     /// Frees the stale entries in the next slice of the table.
     pub(super) fn sweep(&mut self) {
-        let mut keep = |dest: &Dest, generation: Generation| {
+        let mut retain_entry = |dest: &Dest, generation: Generation| {
             let is_live = self
                 .sources
                 .get(dest)
                 .is_some_and(|source| generation >= source.oldest_generation);
-            self.stale -= usize::from(!is_live);
+            self.stale_entries -= usize::from(!is_live);
             is_live
         };
 
-        let [direct, shared, devices] = &mut self.cursors;
+        let [direct_cursor, shared_cursor, devices_cursor] = &mut self.cursors;
         self.direct
-            .sweep(direct, SWEEP_NODES, |dest, entry| keep(dest, entry.0));
-        self.shared.sweep(shared, SWEEP_NODES, |dest, member| {
-            keep(dest, member.generation)
-        });
+            .sweep(direct_cursor, SWEEP_NODES, |dest, entry| {
+                retain_entry(dest, entry.0)
+            });
+        self.shared
+            .sweep(shared_cursor, SWEEP_NODES, |dest, member| {
+                retain_entry(dest, member.generation)
+            });
         self.devices
-            .sweep(devices, SWEEP_NODES, |(dest, _), entry| keep(dest, entry.0));
+            .sweep(devices_cursor, SWEEP_NODES, |(dest, _), entry| {
+                retain_entry(dest, entry.0)
+            });
     }
 
     /// Recomputes the blind destinations.

@@ -96,8 +96,8 @@ impl Offer<'_> {
 
     /// Repeats an offer with an unknown result, so that no second member gets the message.
     async fn confirm(&self) -> OfferResult {
-        let began = Instant::now();
-        let deadline = began
+        let started_at = Instant::now();
+        let deadline = started_at
             + self
                 .envelope
                 .retry_policy
@@ -122,7 +122,7 @@ impl Offer<'_> {
             if !matches!(result, OfferResult::Unknown | OfferResult::Unavailable) {
                 return result;
             }
-            sleep((began.elapsed() / 20).clamp(CONFIRM_INTERVAL, CONFIRM_INTERVAL_MAX)).await;
+            sleep((started_at.elapsed() / 20).clamp(CONFIRM_INTERVAL, CONFIRM_INTERVAL_MAX)).await;
         }
         OfferResult::Unknown
     }
@@ -182,7 +182,7 @@ impl Routing {
                     Outcome::QuotaExceeded => OfferResult::Unavailable,
                     Outcome::Unavailable => Box::pin(offer_to(dest).confirm()).await,
                     outcome @ (Outcome::Done | Outcome::NoMatch | Outcome::TooLarge) => {
-                        answer_of(outcome)
+                        to_offer_result(outcome)
                     },
                 },
                 LocalOffer::Full => OfferResult::Full,
@@ -289,7 +289,7 @@ fn continue_if_never_resent(envelope: &Envelope, result: OfferResult) -> OfferRe
 }
 
 /// Maps the outcome of a member's enqueue or commit.
-const fn answer_of(outcome: Outcome) -> OfferResult {
+const fn to_offer_result(outcome: Outcome) -> OfferResult {
     match outcome {
         Outcome::Done | Outcome::NoMatch => OfferResult::Taken,
         Outcome::QuotaExceeded | Outcome::TooLarge => OfferResult::Full,
@@ -302,7 +302,7 @@ fn evaluate_response(response: Result<&PeerResponse, &PeerError>) -> OfferResult
     match response {
         Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Nobody))) => OfferResult::NoMember,
         Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Taken(outcome)))) => {
-            answer_of((*outcome).into())
+            to_offer_result((*outcome).into())
         },
         Err(PeerError::Unknown(_)) => OfferResult::Unknown,
         Ok(PeerResponse::Routes(_) | PeerResponse::Home(_))

@@ -220,7 +220,7 @@ impl Routing {
         for node in new_nodes {
             runtime.spawn(critical(
                 "shared_acks",
-                report_acks(Weak::clone(&self.this), node),
+                report_acks(Weak::clone(&self.weak_self), node),
             ));
         }
     }

@@ -103,7 +103,7 @@ impl Latest {
         let is_duplicate = |backfilled: &mut Backfilled| {
             let is_lost = backfilled
                 .commit
-                .known()
+                .outcome_if_ready()
                 .is_some_and(|outcome| !outcome.is_done());
             !is_lost
                 && backfilled.qos >= delivery.qos

@@ -154,7 +154,7 @@ impl Sessions {
             }
         };
 
-        drop(batch.commit().then(move |outcome| {
+        drop(batch.commit().map_outcome(move |outcome| {
             completer.complete(outcome);
             outcome
         }));

@@ -71,7 +71,7 @@ impl Sessions {
             is_remote && !state.reading && state.wants_refill(&self.common.queue_limits);
         state.reading |= must_read;
         drop(state);
-        if must_read && let Some(sessions) = self.this.upgrade() {
+        if must_read && let Some(sessions) = self.weak_self.upgrade() {
             let session = Arc::clone(session);
             tokio::spawn(async move { sessions.read_for(&session).await });
         }

@@ -175,7 +175,7 @@ impl Sessions {
             Ok(()) => self.durable.generation_written(shard, generation),
             // Reads are still served while the disk is full.
             Err(ProposeError::StorageFull) => {
-                let sessions = Weak::clone(&self.this);
+                let sessions = Weak::clone(&self.weak_self);
                 tokio::spawn(critical(
                     "session_generation",
                     write_generation(sessions, shard, term, generation),

@@ -163,7 +163,7 @@ impl Sessions {
         let commit = self.write(&session, vec![row]);
         drop(state);
 
-        Ok(commit.then(move |outcome| {
+        Ok(commit.map_outcome(move |outcome| {
             if outcome.is_done()
                 && let Some(outbound) = session.lock().outbound_if_any()
             {
@@ -186,7 +186,7 @@ impl Sessions {
         if !self.is_shard_ready(shard) {
             return Err(SessionResponse::NotHere);
         }
-        let done = || Ok(Pending::Ready(Outcome::Done));
+        let already_done = || Ok(Pending::Ready(Outcome::Done));
         let Some(session) = self.durable.get(&connection.client) else {
             // A new owner learns of a session without rows when its proxy attaches.
             let fleet = self.common.fleet();
@@ -195,7 +195,7 @@ impl Sessions {
             {
                 return Err(SessionResponse::NotAttached);
             }
-            return done();
+            return already_done();
         };
 
         // A session that was just loaded does not know its epoch.
@@ -203,7 +203,7 @@ impl Sessions {
             && self.is_superseded(&connection.client, connection.epoch);
         let state = session.lock();
         if state.ended || connection.epoch < session.start_epoch() {
-            return done();
+            return already_done();
         }
         let is_tracked = from == self.common.nodes.me()
             && matches!(state.inbound.get(&id), Some(Inbound::Committing(_)));
@@ -215,7 +215,7 @@ impl Sessions {
         let row = Write::put(Table::Inbound, key, rows::encode_inbound());
         let commit = self.write(&session, vec![row]);
         drop(state);
-        Ok(commit.then(move |outcome| {
+        Ok(commit.map_outcome(move |outcome| {
             if outcome.is_done() {
                 session.lock().inbound.insert(id, Inbound::Received);
             }
@@ -231,7 +231,7 @@ impl Sessions {
     ) -> Result<Pending, SessionResponse> {
         let session = self.attached_session(connection)?;
         let row = Write::delete(Table::Inbound, rows::inbound_key(session.client(), id));
-        Ok(self.write(&session, vec![row]).then(move |outcome| {
+        Ok(self.write(&session, vec![row]).map_outcome(move |outcome| {
             if outcome.is_done() {
                 session.lock().inbound.remove(&id);
             }

@@ -45,21 +45,21 @@ struct Shard {
 pub(crate) struct DurableSessions {
     table: Mailboxes,
     /// Shard ownership can change. False on a standalone node.
-    following: AtomicBool,
+    is_clustered: AtomicBool,
     shards: Box<[Mutex<Shard>]>,
     /// Serializes the loads and unloads of a shard across terms.
     load_locks: Box<[tokio::sync::Mutex<()>]>,
-    scans: Semaphore,
+    scan_permits: Semaphore,
 }
 
 impl DurableSessions {
     pub(crate) fn new(shards: u16) -> Self {
         Self {
             table: Mailboxes::new(shards),
-            following: AtomicBool::new(false),
+            is_clustered: AtomicBool::new(false),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             load_locks: (0..shards).map(|_| tokio::sync::Mutex::default()).collect(),
-            scans: Semaphore::new(SCANS_MAX),
+            scan_permits: Semaphore::new(SCANS_MAX),
         }
     }
 
@@ -92,12 +92,12 @@ impl DurableSessions {
 
     /// Enables ownership tracking. Returns false if it was already enabled.
     pub(crate) fn begin_following(&self) -> bool {
-        !self.following.swap(true, Ordering::AcqRel)
+        !self.is_clustered.swap(true, Ordering::AcqRel)
     }
 
     /// Returns whether shard ownership can change.
     pub(crate) fn is_following(&self) -> bool {
-        self.following.load(Ordering::Acquire)
+        self.is_clustered.load(Ordering::Acquire)
     }
 
     pub(super) fn readiness(&self, shard: ShardId) -> Readiness {
@@ -132,7 +132,7 @@ impl DurableSessions {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let _permit = self.scans.acquire().await;
+        let _permit = self.scan_permits.acquire().await;
         umbel_storage::spawn_blocking(work).await.ok()
     }
 

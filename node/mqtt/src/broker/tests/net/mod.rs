@@ -341,9 +341,9 @@ impl TestCluster {
     /// Lets the owner's lease lapse for a while. It returns in the same term.
     pub(super) async fn lapse_lease(&self, shard: ShardId, length: Duration) {
         let owner = self.links.inner.lock().owners.remove(&shard);
-        self.ledger.refuse(Some(ProposeError::NotOwner));
+        self.ledger.inject_error(Some(ProposeError::NotOwner));
         tokio::time::sleep(length).await;
-        self.ledger.refuse(None);
+        self.ledger.inject_error(None);
         self.links
             .inner
             .lock()

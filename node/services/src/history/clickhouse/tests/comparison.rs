@@ -244,7 +244,7 @@ fn timeline_queries() -> Vec<Query> {
         timeline(vec![Kind::Presence, Kind::Event], Some((middle, middle))),
     ];
 
-    let [low, high] = KeyRange::ALL.halves().unwrap().map(Devices::Share);
+    let [low, high] = KeyRange::ALL.split_in_half().unwrap().map(Devices::Share);
     for devices in [low, high, Devices::Named(scoped())] {
         queries.push(Query::FirstChanges {
             devices: devices.clone(),

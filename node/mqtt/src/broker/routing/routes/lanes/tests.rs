@@ -34,7 +34,7 @@ fn all_queues_share_one_byte_limit() {
             Recipients::SESSIONS,
             &letter(count, each),
         );
-        pending.known().is_none()
+        pending.outcome_if_ready().is_none()
     };
     let taken = (0..200).filter(|count| add(u16::try_from(*count).unwrap_or(0), *count));
     let taken: Vec<_> = taken.collect();
@@ -67,11 +67,14 @@ fn recipients_added_during_a_retry_stay_queued() {
         sent.iter().map(answer).collect()
     };
     assert!(lanes.settle(shard, &answers(&sent), Instant::now()));
-    assert_eq!((sessions.known(), own.known()), (Some(Outcome::Done), None));
+    assert_eq!(
+        (sessions.outcome_if_ready(), own.outcome_if_ready()),
+        (Some(Outcome::Done), None)
+    );
     let sent = lanes.peek_batch(shard, 10);
     assert_eq!(sent[0].1, Recipients::OWN, "only what is left");
     assert!(!lanes.settle(shard, &answers(&sent), Instant::now()));
-    assert_eq!(own.known(), Some(Outcome::Done));
+    assert_eq!(own.outcome_if_ready(), Some(Outcome::Done));
     assert!(!lanes.blocks(ShardId(3), Term(1)));
 }
 
@@ -95,7 +98,7 @@ fn a_message_behind_a_waiting_will_times_out_first() {
     };
     assert!(lanes.settle(shard, &[failed], Instant::now() + Duration::from_secs(10)));
     assert_eq!(
-        (will.known(), message.known()),
+        (will.outcome_if_ready(), message.outcome_if_ready()),
         (None, Some(Outcome::Unavailable))
     );
 }
@@ -116,7 +119,7 @@ fn a_qos_2_message_of_an_mqtt_3_client_keeps_its_id_through_a_partition() {
         outcome: Outcome::Unavailable,
     }];
     lanes.settle(shard, &failure, began + Duration::from_secs(10));
-    assert_eq!(pending.known(), None);
+    assert_eq!(pending.outcome_if_ready(), None);
     lanes.settle(shard, &failure, Instant::now() + Duration::from_mins(11));
-    assert_eq!(pending.known(), Some(Outcome::Unavailable));
+    assert_eq!(pending.outcome_if_ready(), Some(Outcome::Unavailable));
 }

@@ -79,7 +79,7 @@ impl RouteTable {
                 if let Some(source) = source.filter(|source| source.is_of(from, *term)) {
                     source.is_complete = true;
                     // Entries that the snapshot did not repeat become stale.
-                    self.stale += source.entries - source.fresh_entries;
+                    self.stale_entries += source.entries - source.fresh_entries;
                     source.entries = source.fresh_entries;
                     source.oldest_generation = source.generation;
                     return true;
@@ -108,7 +108,7 @@ impl RouteTable {
                 source.is_coarse = false;
                 source.fresh_entries = 0;
                 if was_local {
-                    self.losses += 1;
+                    self.shard_losses += 1;
                     self.update_blind();
                 }
             },
@@ -170,7 +170,7 @@ impl RouteTable {
                 .map(|old| old.0)
         };
 
-        source.uncount(replaced, &mut self.stale);
+        source.uncount(replaced, &mut self.stale_entries);
         source.entries += 1;
         source.fresh_entries += 1;
     }
@@ -196,7 +196,7 @@ impl RouteTable {
         } else {
             self.direct.remove(&filter, &dest).map(|old| old.0)
         };
-        source.uncount(removed, &mut self.stale);
+        source.uncount(removed, &mut self.stale_entries);
     }
 }
 

@@ -289,9 +289,12 @@ fn filters_of_a_shard_stay_until_the_next_owner_sends_a_snapshot() {
 fn a_lost_shard_keeps_its_filters_until_the_next_owner_advertises() {
     let shard = ShardId(0);
     let mut table = RouteTable::new(A, 1, 1_000);
-    assert_eq!(table.blind(), 1);
-    table.gained(shard, Term(1));
-    assert_eq!((table.blind(), find(&table, "a")), (0, [].into()));
+    assert_eq!(table.flood_dest_count(), 1);
+    table.on_shard_gained(shard, Term(1));
+    assert_eq!(
+        (table.flood_dest_count(), find(&table, "a")),
+        (0, [].into())
+    );
     table.lost(shard, [(&filter("a"), false)]);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
     assert_eq!(find(&table, "b"), [].into());
@@ -301,7 +304,7 @@ fn a_lost_shard_keeps_its_filters_until_the_next_owner_advertises() {
     Advertiser::new(Boot(1)).send_all(&next, B, &mut table);
     assert_eq!(find(&table, "a"), [].into());
     assert_eq!(find(&table, "b"), [Dest::Shard(shard)].into());
-    table.gained(shard, Term(3));
+    table.on_shard_gained(shard, Term(3));
     assert_eq!((find(&table, "b"), table.len()), ([].into(), 0));
 }
 
@@ -399,7 +402,7 @@ fn a_late_recovery_does_not_override_a_newer_owner() {
     table.update_peers(&[peer(A, 1, Reachability::Connected)]);
     mouth.send_all(&local, A, &mut table);
     // This node, the previous owner, finishes its recovery late.
-    table.gained(shard, Term(1));
+    table.on_shard_gained(shard, Term(1));
     local.add(Dest::Shard(shard), &filter("a"));
     mouth.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
@@ -422,7 +425,7 @@ fn the_filters_of_a_gained_shard_are_ignored_at_once_and_freed_in_slices() {
     let mut table = RouteTable::new(B, 1, 10_000);
     Advertiser::new(Boot(1)).send_all(&local, A, &mut table);
 
-    table.gained(shard, Term(2));
+    table.on_shard_gained(shard, Term(2));
     assert_eq!(
         (find(&table, "a/7"), table.len()),
         ([Dest::Node(A)].into(), 1)

@@ -94,7 +94,7 @@ impl Cluster {
         }
         for (shard, owner) in [(0_u16, 0_usize), (1, 1)] {
             cluster.locals[owner].claim(Dest::Shard(ShardId(shard)), Term(1));
-            cluster.tables[owner].gained(ShardId(shard), Term(1));
+            cluster.tables[owner].on_shard_gained(ShardId(shard), Term(1));
         }
         cluster
     }
@@ -183,7 +183,7 @@ impl Cluster {
             .iter()
             .map(|(filter, connected)| (filter, *connected));
         self.tables[from].lost(shard, wanted_here);
-        self.locals[from].renounce(dest);
+        self.locals[from].remove_claim(dest);
         for ((of, number), count) in &self.wanted {
             for _ in 0..if *of == dest { *count } else { 0 } {
                 self.locals[from].remove(dest, &filter(&text(*number)));
@@ -191,7 +191,7 @@ impl Cluster {
             }
         }
         let term = Term(self.terms[at]);
-        self.tables[to].gained(shard, term);
+        self.tables[to].on_shard_gained(shard, term);
         self.locals[to].claim(dest, term);
     }
 
@@ -219,7 +219,7 @@ impl Cluster {
     fn check(&self) {
         for node in 0..3 {
             let table = &self.tables[node];
-            assert_eq!(table.blind(), 0, "node {node}");
+            assert_eq!(table.flood_dest_count(), 0, "node {node}");
             let mut entries = 0;
             for topic in ["a/0", "a/1", "a/2", "a/3", "b/0", "b/1", "b/2"] {
                 let mut found = RemoteMatches::default();
