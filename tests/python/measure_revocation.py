@@ -201,4 +201,5 @@ def main() -> None:
         print(json.dumps(runner.run(measured)), flush=True)
 
 
-main()
+if __name__ == "__main__":
+    main()
