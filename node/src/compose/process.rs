@@ -11,6 +11,7 @@ const BUILD_INFO: &str = "umbel_build_info";
 pub(super) const RESIDENT: &str = "umbel_process_resident_bytes";
 const OPEN_FILES: &str = "umbel_process_open_files";
 const OPEN_FILES_MAX: &str = "umbel_process_open_files_max";
+const TASKS: &str = "umbel_process_tasks";
 
 pub(super) fn describe() {
     describe_gauge!(
@@ -24,6 +25,7 @@ pub(super) fn describe() {
         Unit::Count,
         "Maximum number of files and sockets that the process can open"
     );
+    describe_gauge!(TASKS, Unit::Count, "Tokio tasks that have not ended");
 }
 
 /// Updates the gauges for a scrape, skipping values that are unavailable.
@@ -37,6 +39,10 @@ pub(super) fn record() {
     }
     if let Some(limit) = field::<f64>("/proc/self/limits", "Max open files") {
         gauge!(OPEN_FILES_MAX).set(limit);
+    }
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        let tasks = runtime.metrics().num_alive_tasks();
+        gauge!(TASKS).set(f64::from(u32::try_from(tasks).unwrap_or(u32::MAX)));
     }
 }
 
