@@ -207,7 +207,7 @@ fn a_repeated_import_saves_the_keys_that_an_earlier_one_holds() {
     fs::write(node.path("fleet.csv"), "id\ndoor-8\n").unwrap();
     // The first download fails, because the device's directory cannot be created.
     fs::create_dir_all(node.path("broken")).unwrap();
-    std::os::unix::fs::symlink("door-8", &node.path("broken/door-8")).unwrap();
+    std::os::unix::fs::symlink("door-8", node.path("broken/door-8")).unwrap();
     let import = ["device", "import", "fleet.csv", "--certificates"];
     let mut command = Command::new(program("umbel"));
     command

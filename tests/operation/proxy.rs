@@ -183,7 +183,7 @@ fn publish(folder: &Path, port: u16) -> Outcome {
 fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
     let listener_config = format!("{PROXIED_TLS_CONFIG}{PLAINTEXT_LISTENER}");
     let one = ConfiguredNode::start(&listener_config, |folder| {
-        TestCa::create(folder).issue("lamp")
+        TestCa::create(folder).issue("lamp");
     });
     let ca = one.folder().join("ca");
     let mut two = ConfiguredNode::start(&listener_config, |folder| {
