@@ -188,6 +188,15 @@ impl CommandContext<'_> {
                 // Reload, because a failed will confirmation clears the cache.
                 self.ensure_loaded(cache).await?;
             }
+
+            // The gateway retries. Waiting here would delay the other connects of the batch.
+            let now = self.shard.common.clock.shared();
+            if cache
+                .record()
+                .is_some_and(|record| record.awaits_will_delivery(now))
+            {
+                return Err(Refused::TooManyInFlight);
+            }
         }
 
         let reply = self.apply(input, dedup.as_ref(), cache).await?;

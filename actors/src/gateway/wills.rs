@@ -13,9 +13,10 @@ use umbel_storage::nodes::Reachability;
 use super::rpc::FindPublishedWills;
 use crate::{bookkeeping::wills::WillId, router::Inner};
 
-/// Outlasts a publication that waits for an election. A will that takes longer is published again.
-/// A dead node is detected after three seconds.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Outlasts a publication, which waits up to a minute for a subscriber's shard. The query ends earlier
+/// if the node is gone.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Wills per request, at 40 bytes each.
 const CHUNK_SIZE: usize = 1_000;
@@ -50,8 +51,7 @@ impl Inner {
                 return Vec::new();
             }
 
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            match self.call_node(node, request.clone(), timeout).await {
+            match self.call_node(node, request.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(Ok(wills)) => return wills,
                 Ok(Err(error)) => {
                     debug!(%node, error = %error, "a node rejected a query for published wills");

@@ -79,6 +79,12 @@ impl NextStep {
                     Self::Refuse(Refused::Overloaded)
                 }
             },
+            // Only this client is busy, so the window keeps its size.
+            (Self::Refuse(Refused::TooManyInFlight), Some(_))
+                if started_at.elapsed() < QUEUE_TIMEOUT =>
+            {
+                Self::Busy
+            },
             (next, _) => next,
         }
     }

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use super::{Connect, Effect, Link, PendingWill, Session, Timer, Will, machine::RecordUpdate};
+use super::{
+    Connect, DeviceRecord, Effect, Link, PendingWill, Session, Timer, Will, machine::RecordUpdate,
+};
 use crate::{ids::SessionEpoch, time::Timestamp};
 
 /// Maximum pending wills per record. More than one is rare, because each waits only for a
@@ -15,6 +17,19 @@ const PENDING_WILLS_MAX: usize = 8;
 /// The `received_at` of a will whose connect cancelled an earlier will. The stored format has no
 /// room for a flag, and every release overwrites this field when it publishes the will.
 const REPLACEMENT_MARK: Timestamp = Timestamp::from_millis(1);
+
+/// Longest time for which a will delays its client's next connect. One unavailable subscriber must
+/// not lock the client out.
+const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
+
+impl DeviceRecord {
+    /// Whether a connect must wait, because its messages could overtake the client's last will.
+    pub fn awaits_will_delivery(&self, now: Timestamp) -> bool {
+        self.pending_wills.iter().any(|pending| {
+            pending.sent && pending.due <= now && now.since(pending.due) < CONNECT_DELAY_MAX
+        })
+    }
+}
 
 impl RecordUpdate<'_> {
     /// Marks the will of a connect that is about to cancel an earlier will.

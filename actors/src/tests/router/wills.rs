@@ -49,6 +49,51 @@ fn move_at(net: &Arc<TestCluster>, topic: &'static str, id: &'static str, heirs:
     });
 }
 
+/// Stalls publishes to `bye` until the result is set to `true`.
+fn stall_wills(net: &TestCluster) -> watch::Sender<bool> {
+    let is_over = watch::Sender::new(false);
+    let over = is_over.subscribe();
+    net.on_publish(move |topic| {
+        let mut over = over.clone();
+        let is_will = topic == "bye";
+        Box::pin(async move {
+            if is_will {
+                over.wait_for(|is_over| *is_over)
+                    .await
+                    .expect("the sender is alive");
+            }
+        })
+    });
+    is_over
+}
+
+#[tokio::test]
+async fn a_reconnect_waits_for_the_previous_will_for_a_bounded_time() {
+    for is_delivered in [true, false] {
+        let net = TestCluster::new(3).await;
+        let epoch = net
+            .connect(1, "d", connect_request(Some(will("bye", 0))))
+            .await;
+        let is_over = stall_wills(&net);
+        assert_eq!(
+            net.disconnect(1, "d", epoch.expect("admitted"), LOST).await,
+            Ok(())
+        );
+        assert!(net.connect(2, "d", connect_request(None)).await.is_err());
+
+        if is_delivered {
+            is_over.send_replace(true);
+            settled(&net, "d").await;
+        } else {
+            net.clock.advance(Duration::from_secs(10));
+        }
+        net.connect(2, "d", connect_request(None))
+            .await
+            .expect("admitted");
+        assert_eq!(net.count("bye"), 1);
+    }
+}
+
 #[tokio::test]
 async fn a_will_is_published_once_across_a_handover() {
     let net = TestCluster::new(3).await;
@@ -69,19 +114,7 @@ async fn new_owners_wait_for_an_in_flight_will() {
     let epoch = net
         .connect(1, "d", connect_request(Some(will("bye", 0))))
         .await;
-    let is_over = watch::Sender::new(false);
-    let over = is_over.subscribe();
-    net.on_publish(move |topic| {
-        let mut over = over.clone();
-        let is_will = topic == "bye";
-        Box::pin(async move {
-            if is_will {
-                over.wait_for(|is_over| *is_over)
-                    .await
-                    .expect("the sender is alive");
-            }
-        })
-    });
+    let is_over = stall_wills(&net);
     let (leaving, epoch) = (Arc::clone(&net), epoch.expect("admitted"));
     let leaving = tokio::spawn(async move { leaving.disconnect(1, "d", epoch, LOST).await });
     eventually("the will is on its way", || net.count("bye") == 1).await;

@@ -225,6 +225,10 @@ impl ActivityHook {
 
 /// The fleet holds the broker as its outbox, so a strong reference back would form a cycle and keep
 /// the log open. A dropped fleet means that the node is shutting down.
+#[deny(
+    clippy::missing_trait_methods,
+    reason = "a default method would skip the fleet"
+)]
 impl<T: FleetPort> FleetPort for Weak<T> {
     fn connect(
         &self,
@@ -245,6 +249,13 @@ impl<T: FleetPort> FleetPort for Weak<T> {
     ) -> BoxFuture<'static, ()> {
         match self.upgrade() {
             Some(fleet) => FleetPort::disconnect(fleet.as_ref(), client, epoch, end),
+            None => Box::pin(std::future::ready(())),
+        }
+    }
+
+    fn abandon_connect(&self, client: ClientId, epoch: SessionEpoch) -> BoxFuture<'static, ()> {
+        match self.upgrade() {
+            Some(fleet) => FleetPort::abandon_connect(fleet.as_ref(), client, epoch),
             None => Box::pin(std::future::ready(())),
         }
     }
