@@ -21,6 +21,9 @@ const DECREASE_FACTOR_MIN: f64 = 0.25;
 /// Maximum queue time. The request is then rejected as retryable, because its client may soon time
 /// out.
 pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before retrying a connect on an overloaded owner. The client stays connected and avoids
+/// another handshake.
+pub(crate) const BUSY_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The order in which a queue is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

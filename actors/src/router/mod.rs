@@ -27,6 +27,7 @@ use umbel_core::{
 use umbel_storage::nodes::Nodes;
 
 use crate::{
+    bookkeeping::congestion::{BUSY_RETRY_DELAY, QUEUE_TIMEOUT},
     controllers::frames,
     feed::Events,
     fleet::{
@@ -228,17 +229,25 @@ impl FleetRouter {
         let inner = &self.0;
         let shard = inner.fleet.shard(client);
         let guard = inner.gateway.begin_connect(shard.id, client);
-        let last_disconnect = guard.previous_disconnect();
+        let mut last_disconnect = guard.previous_disconnect();
 
-        let local = match shard.term() {
-            Ok(_) => match self
+        let started_at = Instant::now();
+        let local = loop {
+            if shard.term().is_err() {
+                break None;
+            }
+            match self
                 .connect_local(client, connect.clone(), last_disconnect)
                 .await
             {
-                Err(Refused::NotOwner) => None,
-                result => Some(result),
-            },
-            Err(_elsewhere) => None,
+                Err(Refused::NotOwner) => break None,
+                Err(Refused::TooManyInFlight) if started_at.elapsed() < QUEUE_TIMEOUT => {
+                    // A repeated disconnect would repeat its event.
+                    last_disconnect = None;
+                    tokio::time::sleep(BUSY_RETRY_DELAY).await;
+                },
+                result => break Some(result),
+            }
         };
         let is_local = local.is_some();
         let opened = if let Some(opened) = local {

@@ -11,7 +11,7 @@ use umbel_storage::{
 
 use super::{FleetRequest, FleetResponse, Rpc as _, server};
 use crate::{
-    bookkeeping::congestion::{QUEUE_TIMEOUT, WindowPermit},
+    bookkeeping::congestion::{BUSY_RETRY_DELAY, QUEUE_TIMEOUT, WindowPermit},
     caller, metrics,
     model::Refused,
     ports::BoxFuture,
@@ -25,9 +25,6 @@ const ATTEMPTS_MAX: u32 = 24;
 /// Delay before retrying the same node, or before looking up the owner again when no change is
 /// signaled.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Delay before retrying a connect on an overloaded owner. The client stays connected and avoids
-/// another handshake.
-const BUSY_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// How long a request waits while its shard has no owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,6 +174,13 @@ impl Inner {
                     classify_response(self.send(shard, route, &request, deadline).await)
                 },
             };
+
+            // A repeated disconnect would repeat its event. If it is not recorded yet, the owner queries this node.
+            if let (NextStep::Refuse(Refused::TooManyInFlight), FleetRequest::Connect(connect)) =
+                (&step, &mut request)
+            {
+                connect.ended = None;
+            }
 
             match step.release_permit(permit, started_at) {
                 NextStep::Busy => {
