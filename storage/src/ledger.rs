@@ -76,6 +76,14 @@ impl Future for Receipt {
     }
 }
 
+/// Finishes work that the next owner of a shard would repeat. It must limit its own duration. The
+/// ledger keeps the returned guard until the transfer has succeeded or failed.
+pub type TransferHook =
+    Box<dyn Fn(ShardId) -> Pin<Box<dyn Future<Output = TransferGuard> + Send>> + Send + Sync>;
+
+/// See [`TransferHook`].
+pub type TransferGuard = Box<dyn Send>;
+
 /// Durable, ordered writes and local reads for the shards of this node.
 ///
 /// Writes that one task proposes to one shard are applied in proposal order. Once a receipt
@@ -98,6 +106,10 @@ pub trait Ledger: Send + Sync + 'static {
     fn hosts(&self, shard: ShardId) -> bool {
         self.term(shard).is_some()
     }
+
+    /// Sets the hook that runs before each planned transfer of ownership, while the shard still accepts
+    /// writes. Later calls are ignored.
+    fn set_transfer_hook(&self, _hook: TransferHook) {}
 
     /// Commits the writes atomically. A stale term is rejected with [`ProposeError::NotOwner`].
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt;

@@ -13,7 +13,7 @@ mod transfer;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -29,6 +29,7 @@ use umbel_core::{
     supervision::critical,
 };
 use umbel_storage::{
+    ledger::TransferHook,
     log::{GroupId, GroupLog},
     simulation::Bug,
     state::State,
@@ -67,6 +68,7 @@ pub(crate) struct GroupDeps {
     pub(crate) config: Arc<Config>,
     /// The RPC multiplexer. `None` on a standalone node.
     pub(crate) mux: Option<Arc<Mux>>,
+    pub(crate) transfer_hook: Arc<OnceLock<TransferHook>>,
 }
 
 impl GroupDeps {
@@ -125,6 +127,7 @@ pub(crate) struct Group {
     lease: Arc<Lease>,
     followers: Arc<Followers>,
     mux: Option<Arc<Mux>>,
+    transfer_hook: Arc<OnceLock<TransferHook>>,
     timers: Mutex<timers::Timers>,
     campaigning: AtomicBool,
     stepping_down: AtomicBool,
@@ -219,6 +222,7 @@ impl Group {
                 lease,
                 followers,
                 mux,
+                transfer_hook: deps.transfer_hook,
                 timers: Mutex::new(timers::Timers::new(vote_blocked_until.unwrap_or_default())),
                 campaigning: AtomicBool::new(false),
                 stepping_down: AtomicBool::new(false),

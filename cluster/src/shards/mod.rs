@@ -23,8 +23,8 @@ use umbel_core::{
     supervision::critical,
 };
 use umbel_storage::{
-    Boot, Ledger, Pairs, ProposeError, ReadError, Receipt, Table, Write, log::GroupLog,
-    state::State,
+    Boot, Ledger, Pairs, ProposeError, ReadError, Receipt, Table, Write, ledger::TransferHook,
+    log::GroupLog, state::State,
 };
 
 pub use crate::raft::group::{ChangeError, Changed, Members};
@@ -106,6 +106,7 @@ impl Shards {
             fatal,
             config: Arc::clone(&config),
             mux: transport.map(|transport| Mux::new(transport, config.election_max)),
+            transfer_hook: Arc::default(),
         };
         let shards = Arc::new(Self {
             config,
@@ -373,6 +374,10 @@ impl Ledger for Shards {
     fn hosts(&self, shard: ShardId) -> bool {
         let is_healthy = |shard: &Arc<Shard>| !shard.is_quarantined();
         self.replicas.with(shard, is_healthy).unwrap_or(false)
+    }
+
+    fn set_transfer_hook(&self, hook: TransferHook) {
+        self.deps.transfer_hook.get_or_init(|| hook);
     }
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {

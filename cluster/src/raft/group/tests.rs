@@ -68,6 +68,7 @@ impl Node {
             fatal: Arc::new(move |message| fatal.lock().push(message)),
             config: Arc::new(config),
             mux: None,
+            transfer_hook: Arc::default(),
         }
     }
 

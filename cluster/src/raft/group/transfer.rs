@@ -23,8 +23,8 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
-use umbel_core::ids::NodeId;
-use umbel_storage::crash;
+use umbel_core::ids::{NodeId, ShardId};
+use umbel_storage::{crash, ledger::TransferGuard};
 
 use super::{
     Group,
@@ -146,6 +146,10 @@ impl Group {
             .await?;
         self.wait_electable(&mux, to, deadline).await?;
 
+        let hook_started_at = Instant::now();
+        let _hook_guard = self.run_transfer_hook().await;
+        let deadline = deadline + hook_started_at.elapsed();
+
         let fence = self.fence();
         // Wait for the in-flight batch, which the target must also have.
         let write_guard = tokio::time::timeout_at(deadline, self.write_lock.lock()).await;
@@ -194,6 +198,12 @@ impl Group {
                 Err(ChangeError::Unreachable(to))
             },
         }
+    }
+
+    async fn run_transfer_hook(&self) -> Option<TransferGuard> {
+        let hook = self.transfer_hook.get()?;
+        let shard = ShardId(u16::try_from(self.id.0).ok()?);
+        Some(hook(shard).await)
     }
 
     /// Waits for the mutual boot check ([`crate::rollback_guard`]). A node that just started cannot

@@ -11,7 +11,9 @@ use std::{
 use tokio::time::{Instant, sleep};
 use umbel_cluster::{ChangeError, Changed, Config};
 use umbel_core::ids::ShardId;
-use umbel_storage::{Ledger, Nodes as _, ProposeError, Reachability, Table, Write};
+use umbel_storage::{
+    Ledger, Nodes as _, ProposeError, Reachability, Table, Write, ledger::TransferGuard,
+};
 
 use super::fixture::{SHARD, TestCluster, node, set, until, within};
 
@@ -38,6 +40,29 @@ async fn a_transfer_keeps_everything_and_waits_for_no_lease() {
         gaps[6] < Duration::from_millis(300),
         "no lease was waited for: {gaps:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_transfer_hook_can_write_and_the_transfer_succeeds() {
+    let world = TestCluster::new(3, 1).await;
+    let (owner, term) = world.wait_for_owner(SHARD).await;
+    let shards = Arc::clone(&world.at(owner).shards);
+    let weak = Arc::downgrade(&shards);
+    shards.set_transfer_hook(Box::new(move |shard| {
+        let shards = weak.upgrade().expect("running");
+        Box::pin(async move {
+            sleep(Duration::from_secs(3)).await;
+            let writes = vec![Write::put(Table::Queue, "last", "1")];
+            assert_eq!(shards.propose(shard, term, writes).await, Ok(()));
+            Box::new(()) as TransferGuard
+        })
+    }));
+
+    let to = owner % 3 + 1;
+    assert_eq!(shards.transfer(SHARD, node(to)).await, Ok(()));
+    assert_eq!(world.wait_for_owner(SHARD).await.0, to);
+    let stored = world.at(to).shards.get(SHARD, Table::Queue, b"last");
+    assert!(stored.expect("readable").is_some());
 }
 
 #[tokio::test(start_paused = true)]

@@ -142,6 +142,7 @@ async fn start(node: u64, log: &MemoryLog, state: Arc<dyn State>, mode: StartMod
         fatal: Arc::new(|reason| panic!("{reason}")),
         config: Arc::new(Config::new(NodeId(node), 64)),
         mux: None,
+        transfer_hook: Arc::default(),
     };
     let group = Group::start(SHARD, deps, mode, watch::Sender::new(0)).await;
     Arc::new(group.expect("starts"))
