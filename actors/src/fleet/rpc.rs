@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    device::Input,
+    device::{self, Input},
     ids::{ClientId, DeviceId, NodeId, ShadowName},
     shadow::{self, Reply, Request},
 };
 
 use super::LocalFleet;
 use crate::{
+    device::Work,
+    metrics::CommandKind,
     model::{DeviceView, EditError, NamedPage, Refused},
     rpc::{Call, FleetResponse, Rpc, Target, Variant},
 };
@@ -166,6 +168,34 @@ impl Rpc for GetClient {
     }
 }
 
+/// Deletes a session without a connection. Replies false if the client is connected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndOfflineSession {
+    pub client: ClientId,
+    pub prevent_will: bool,
+}
+
+impl Rpc for EndOfflineSession {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.client.as_str())
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let input = Input::EndOfflineSession {
+            prevent_will: self.prevent_will,
+        };
+        let work = Work::Input(Box::new(input));
+        let reply = fleet.call_actor(&self.client, CommandKind::Disconnect, work, None);
+        Ok(matches!(reply.await?, Some(device::Reply::Done)))
+    }
+}
+
 /// Lists the names of a device's shadows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListNamedShadows {
@@ -201,5 +231,20 @@ impl Rpc for Unquarantine {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         Ok(fleet.release(&self.client))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{rpc::FleetRequest, tests::wire_format::hex};
+
+    #[test]
+    fn the_request_to_end_a_session_keeps_its_bytes() {
+        let request = FleetRequest::EndOfflineSession(EndOfflineSession {
+            client: ClientId::parse("d").unwrap(),
+            prevent_will: true,
+        });
+        assert_eq!(hex(&request), "2b016401");
     }
 }

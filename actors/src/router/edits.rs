@@ -1,11 +1,14 @@
 //! Routes registry edits to the shard owner of the device.
 
 use bytes::Bytes;
-use umbel_core::{device::Input, ids::DeviceId};
+use umbel_core::{
+    device::Input,
+    ids::{ClientId, DeviceId},
+};
 
 use super::FleetRouter;
 use crate::{
-    fleet::rpc::{Edit, EditDevice, EditReply},
+    fleet::rpc::{Edit, EditDevice, EditReply, EndOfflineSession},
     model::{DeviceView, EditError, Refused},
 };
 
@@ -59,6 +62,33 @@ impl FleetRouter {
         self.route_edit(device, Edit::Delete { if_match })
             .await
             .map(drop)
+    }
+
+    /// Deletes a session that no reachable gateway has a connection for. Returns false if there is no
+    /// session, or if a node runs a release before 0.4.
+    pub async fn end_offline_session(
+        &self,
+        client: &ClientId,
+        prevent_will: bool,
+    ) -> Result<bool, Refused> {
+        if !self.0.supports::<EndOfflineSession>() {
+            return Ok(false);
+        }
+        let view = self.client(client).await?;
+        if view.is_none_or(|view| view.record.session.is_none()) {
+            return Ok(false);
+        }
+
+        let request = EndOfflineSession {
+            client: client.clone(),
+            prevent_will,
+        };
+        if self.0.call(request).await? {
+            Ok(true)
+        } else {
+            // The client has just connected, or its disconnect is not recorded yet. A retry helps.
+            Err(Refused::Unavailable)
+        }
     }
 
     async fn edit(

@@ -23,7 +23,8 @@ use crate::{
     erasure::rpc::{ErasureRequest, ErasureResponse},
     events::rpc::{EventRequest, EventResponse},
     fleet::rpc::{
-        EditDevice, GetClient, ListNamedShadows, ReadStaleShadow, ShadowCall, Unquarantine,
+        EditDevice, EndOfflineSession, GetClient, ListNamedShadows, ReadStaleShadow, ShadowCall,
+        Unquarantine,
     },
     gateway::connect_batches::OpenSessions,
     gateway::rpc::{
@@ -94,6 +95,7 @@ requests! {
         Connects(OpenSessions) since V0_4 as "connects",
         Changes(Box<ChangeRequest>) since V0_4 as "changes",
         Erasure(Box<ErasureRequest>) since V0_4 as "erasure",
+        EndOfflineSession(EndOfflineSession) since V0_4 as "end_session",
     }
 }
 
@@ -115,7 +117,7 @@ responses! {
         Devices(Page),
         ClientCounts(Counts),
         Quarantined(Vec<Quarantined>),
-        /// `false` if the device was not quarantined.
+        /// `false` if the device was not quarantined, or the session was not offline.
         Released(bool),
         Resynced(ResyncResponse),
         ConnectionState(HoldStatus),

@@ -110,6 +110,7 @@ impl Author {
             | Input::Create { .. }
             | Input::SetAttributes { .. }
             | Input::Delete { .. }
+            | Input::EndOfflineSession { .. }
             | Input::Mirror(_) => caller.cloned(),
             Input::GatewayLost { .. }
             | Input::NeverAccepted { .. }

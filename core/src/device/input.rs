@@ -28,6 +28,10 @@ pub enum Input {
     Connect(Box<Connect>),
     /// A connection ended.
     Disconnect(Disconnect),
+    /// An operator deletes a session without a connection. Idempotent.
+    EndOfflineSession {
+        prevent_will: bool,
+    },
     /// The gateway that holds the connection is gone.
     GatewayLost {
         epoch: SessionEpoch,

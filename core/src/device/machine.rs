@@ -35,6 +35,10 @@ pub fn handle(
             None => context.begin_new(connect.kind).connect(*connect),
         },
         Input::Disconnect(disconnect) => context.disconnect(disconnect),
+        Input::EndOfflineSession { prevent_will } => match context.begin() {
+            Some(update) => update.end_offline_session(prevent_will),
+            None => reply_only(Reply::Done),
+        },
         Input::GatewayLost { epoch } => {
             context.update_existing(|update| update.gateway_lost(epoch))
         },

@@ -166,6 +166,39 @@ impl RecordUpdate<'_> {
         self.end_connection(reason, self.now, with_will || reason.sends_will());
     }
 
+    /// Ends the session, or replies [`Reply::NotFound`] if its client is connected.
+    pub(super) fn end_offline_session(mut self, prevent_will: bool) -> Change {
+        let Some(session) = &self.record.session else {
+            return self.finish(Some(Reply::Done));
+        };
+        let epoch = session.epoch;
+        let gateway = session.gateway;
+
+        match session.link {
+            Link::Up => return self.finish(Some(Reply::NotFound)),
+            Link::Lost { .. } => {
+                // A gateway that is believed lost may still hold the connection.
+                self.before_reply(Effect::Evict {
+                    epoch,
+                    gateway,
+                    reason: EvictReason::Administrative,
+                });
+                self.disconnect(Disconnect {
+                    epoch,
+                    reason: DisconnectReason::ApiInitiated { prevent_will },
+                    expiry: Some(0),
+                    with_will: false,
+                });
+            },
+            Link::Down { .. } => {
+                let wills = &mut self.record.pending_wills;
+                wills.retain(|pending| pending.sent || !prevent_will);
+                self.end_session();
+            },
+        }
+        self.finish(Some(Reply::Done))
+    }
+
     /// Handles a disconnect that a gateway retries. The previous owner may have crashed between the
     /// commit and the event, so the event is published again. The principal is unknown if the
     /// session has ended.

@@ -193,3 +193,23 @@ fn deadlines_hold_when_wall_time_is_set_back() {
     bench.feed(step.timer());
     assert_eq!(bench.record().session, None);
 }
+
+#[test]
+fn an_operator_ends_a_session_only_without_a_connection() {
+    for (is_lost, prevent_will) in [(false, false), (false, true), (true, false), (true, true)] {
+        let end = || Input::EndOfflineSession { prevent_will };
+        let mut bench = Fixture::new("d");
+        bench.connect(with_will(persistent(100), 10));
+        assert!(matches!(bench.feed(end()).reply(), Some(Reply::NotFound)));
+
+        let epoch = bench.record().epoch;
+        if is_lost {
+            bench.feed(Input::GatewayLost { epoch });
+        } else {
+            bench.disconnect(DisconnectReason::ConnectionLost);
+        }
+        assert_eq!(bench.feed(end()).wills(), usize::from(!prevent_will));
+        assert_eq!(bench.record().session, None);
+        assert!(bench.feed(end()).is_noop());
+    }
+}

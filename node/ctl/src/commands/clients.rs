@@ -32,7 +32,7 @@ pub enum ClientCommand {
 pub struct DisconnectArgs {
     /// Client ID.
     id: String,
-    /// Also delete the client's session.
+    /// Also delete the client's session, even if the client is offline.
     #[arg(long)]
     clean_session: bool,
     /// Do not publish the client's will message.

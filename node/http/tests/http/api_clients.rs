@@ -85,6 +85,23 @@ async fn disconnect_applies_its_options() {
         .assert_problem(400, "invalid-request");
 }
 
+#[tokio::test]
+async fn clean_session_deletes_an_offline_session() {
+    let api = Api::new().await;
+    api.node.connect("a").await.lose_connection().await;
+    api.send("DELETE", "/api/v1/clients/a", &[], "")
+        .await
+        .assert_problem(404, "not-found");
+    assert!(api.node.has_session("a"));
+
+    let uri = "/api/v1/clients/a?clean_session=true";
+    assert_eq!(api.send("DELETE", uri, &[], "").await.status, 204);
+    assert!(!api.node.has_session("a"));
+    api.send("DELETE", uri, &[], "")
+        .await
+        .assert_problem(404, "not-found");
+}
+
 #[tokio::test(start_paused = true)]
 async fn quarantined_devices_are_listed_and_released() {
     let api = Api::new().await;

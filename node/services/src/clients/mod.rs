@@ -147,6 +147,21 @@ impl ClientService {
         .boxed()
     }
 
+    /// Like [`Self::kick`], but `clean_session` also deletes the session of an offline client.
+    pub fn disconnect<'a>(
+        &'a self,
+        id: &'a ClientId,
+        kick: Kick,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(async move {
+            let was_connected = self.kick(id, kick).await;
+            if was_connected || !kick.clean_session {
+                return Ok(was_connected);
+            }
+            self.router.end_offline_session(id, kick.prevent_will).await
+        })
+    }
+
     /// Publishes as an MQTT client would, shadow topics included. Resolves like a PUBACK.
     pub fn publish(&self, mut message: Message) -> BoxFuture<'_, Result<(), PublishError>> {
         let publisher = self.publisher_of(&message);

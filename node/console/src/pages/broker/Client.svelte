@@ -26,10 +26,17 @@
   );
   const client = $derived(loaded.value?.client);
   let disconnecting = $state<{ clean_session: boolean; prevent_will: boolean }>();
+  let deleting = $state(false);
 
   async function disconnect() {
     await ok(api.DELETE('/api/v1/clients/{id}', { params: { path, query: disconnecting } }));
     toast(`Client ${id} disconnected`);
+    loaded.reload();
+  }
+
+  async function deleteSession() {
+    await ok(api.DELETE('/api/v1/clients/{id}', { params: { path, query: { clean_session: true } } }));
+    toast(`Session of ${id} deleted`);
     loaded.reload();
   }
 </script>
@@ -54,6 +61,8 @@
     {/if}
     {#if client?.connected && session.may('clients', 'delete')}
       <Button onclick={() => (disconnecting = { clean_session: false, prevent_will: false })}>Disconnect…</Button>
+    {:else if loaded.value?.subscriptions && session.may('clients', 'delete')}
+      <Button onclick={() => (deleting = true)}>Delete session…</Button>
     {/if}
   {/snippet}
   <Loaded of={loaded}>
@@ -129,6 +138,19 @@
     {/snippet}
   </Loaded>
 </Page>
+
+{#if deleting}
+  <Dialog
+    title="Delete the session of {id}"
+    submit="Delete"
+    danger
+    changed={false}
+    onsubmit={deleteSession}
+    onclose={() => (deleting = false)}
+  >
+    <p>The broker deletes its subscriptions and queued messages. Shared subscription messages go to other members.</p>
+  </Dialog>
+{/if}
 
 {#if disconnecting}
   <Dialog

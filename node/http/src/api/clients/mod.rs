@@ -133,7 +133,7 @@ pub(super) async fn get(
     tag = "clients",
     params(
         ClientPath,
-        ("clean_session" = Option<bool>, Query, description = "Also delete the session"),
+        ("clean_session" = Option<bool>, Query, description = "Also delete the session, even if the client is offline"),
         ("prevent_will" = Option<bool>, Query, description = "Do not publish the will")
     ),
     responses((status = 204, description = "The client was disconnected"), ResourceErrors)
@@ -150,7 +150,7 @@ pub(super) async fn kick(
         prevent_will: parameters.flag("prevent_will")?,
     };
 
-    if context.services.clients.kick(&id, options).await {
+    if context.services.clients.disconnect(&id, options).await? {
         let flags = [
             ("clean_session", options.clean_session),
             ("prevent_will", options.prevent_will),
