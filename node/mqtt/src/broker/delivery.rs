@@ -66,12 +66,28 @@ pub(crate) struct Delivery {
     pub(crate) share: Option<Box<Share>>,
 }
 
+impl Delivery {
+    /// See [`Share::is_unsent`].
+    pub(crate) fn is_unsent(&self) -> bool {
+        self.share.as_ref().is_some_and(|share| share.is_unsent)
+    }
+
+    pub(crate) fn set_unsent(&mut self, is_unsent: bool) {
+        if let Some(share) = &mut self.share {
+            share.is_unsent = is_unsent;
+        }
+    }
+}
+
 /// The shared subscription that a message matched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) filter: Arc<Filter>,
     /// The node that keeps a copy until the client has acknowledged the message, if one does.
     pub(crate) backup: Option<BackupLocation>,
+    /// The row proves to any owner that the client never got this QoS 2 message. The session commits
+    /// the row without this flag before it pushes the message.
+    pub(crate) is_unsent: bool,
 }
 
 impl From<Arc<Filter>> for Share {
@@ -79,6 +95,7 @@ impl From<Arc<Filter>> for Share {
         Self {
             filter,
             backup: None,
+            is_unsent: false,
         }
     }
 }

@@ -150,6 +150,8 @@ pub(crate) enum DuplicateCause {
     MemberLost,
     /// The offer of a message that no publisher resends timed out.
     OfferUnconfirmed,
+    /// This node lost a shard before it deleted the row of a reassigned message.
+    OwnerChanged,
     /// The message is older than the IDs that the receiver remembers.
     WindowExceeded,
     /// Receive times within the clock skew decided a retained retry that has no receipt.

@@ -136,6 +136,7 @@ impl Broker {
     /// Starts following shard ownership and peer reachability. Call once, after attaching the fleet
     /// and before the first connection. A standalone node [recovers](Self::recover) instead.
     pub fn start(&self) {
+        self.sessions.register_transfer_hook();
         self.routing.start_routes();
         self.connections.follow();
     }

@@ -20,7 +20,7 @@ use umbel_storage::{
 };
 
 use super::{
-    delivery::Delivery,
+    delivery::{Delivery, Share},
     mailbox::Options,
     receipts::{Origin, ReceiptRow},
 };
@@ -32,6 +32,9 @@ const FORMAT_SHARED: u8 = 2;
 
 /// Format of a queued message with its origin. It is read, but not written: receipts hold the origin.
 const FORMAT_WITH_ORIGIN: u8 = 3;
+
+/// Like [`FORMAT_SHARED`], for a message that was never sent. Since 0.4.
+const FORMAT_UNSENT: u8 = 4;
 
 /// Format of a retained message with its publisher's epoch. The first release cannot read it.
 const FORMAT_WITH_EPOCH: u8 = 2;
@@ -169,7 +172,11 @@ pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
     };
     match &delivery.share {
         Some(share) => encoded_as(
-            FORMAT_SHARED,
+            if share.is_unsent {
+                FORMAT_UNSENT
+            } else {
+                FORMAT_SHARED
+            },
             &SharedRef {
                 queued,
                 filter: share.filter.as_str(),
@@ -204,13 +211,14 @@ pub fn queued_message(key: &[u8], value: &[u8]) -> Option<Arc<Message>> {
 
 pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, CodecError> {
     let (row, share) = match codec::split_format(bytes)? {
-        (FORMAT_SHARED, body) => {
+        (format @ (FORMAT_SHARED | FORMAT_UNSENT), body) => {
             let Shared { queued, filter } = codec::decode_body(body)?;
             let filter = Filter::parse(&filter, &Limits::default()).ok();
-            (
-                queued,
-                filter.map(|filter| Box::new(Arc::new(filter).into())),
-            )
+            let share = filter.map(|filter| Share {
+                is_unsent: format == FORMAT_UNSENT,
+                ..Share::from(Arc::new(filter))
+            });
+            (queued, share.map(Box::new))
         },
         (FORMAT_WITH_ORIGIN, body) => {
             let (queued, _): (Queued, Origin) = codec::decode_body(body)?;
@@ -356,6 +364,12 @@ mod tests {
         let text = "0a2473686172652f672f61";
         assert_eq!(hex::encode(&row), format!("02{}{text}", &queued[2..]));
         assert_eq!(decode_queued(9, &row).expect("decodes").share, shared.share);
+
+        let mut unsent = shared;
+        unsent.set_unsent(true);
+        let row = encode_queued(&unsent);
+        assert_eq!(hex::encode(&row), format!("04{}{text}", &queued[2..]));
+        assert!(decode_queued(9, &row).expect("decodes").is_unsent());
 
         let options = Options {
             qos: Qos::AtLeastOnce,

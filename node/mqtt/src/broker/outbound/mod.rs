@@ -17,6 +17,7 @@ mod expire;
 mod overflow;
 mod remainder;
 mod sequence;
+mod unsent;
 mod window;
 
 use std::{
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{
     message::{Message, Qos},
     time::Timestamp,
+    topic::Filter,
 };
 
 pub(crate) use self::remainder::{RemainingRows, Undelivered};
@@ -144,8 +146,10 @@ pub(crate) struct Outbound {
     sent_before: u64,
     /// The highest sequence number this connection was sent.
     highest_sent: u64,
-    /// Some rows came by shared subscriptions.
-    has_shared: bool,
+    /// The shared subscriptions by which rows came. A hint: those rows may be deleted already.
+    groups: BTreeSet<Arc<Filter>>,
+    /// A write that clears unsent flags is in flight.
+    is_clearing_unsent: bool,
     /// Earliest known expiry of a row.
     first_expiry: Option<Timestamp>,
     /// Some rows expired, and stay because the client may have been sent them.
@@ -246,7 +250,9 @@ impl Outbound {
         self.stored_bytes += size as u64;
         self.uncommitted.push_back(sequence);
         self.note_expiry(delivery.message.expires_at);
-        self.has_shared |= delivery.share.is_some();
+        if let Some(share) = &delivery.share {
+            self.note_group(&share.filter);
+        }
 
         if connected && self.spilled == 0 && !self.is_full(size, limits) {
             delivery.sequence = sequence;

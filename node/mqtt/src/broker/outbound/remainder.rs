@@ -1,11 +1,15 @@
 //! The undelivered messages of an ended session.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
-use umbel_core::{message::Qos, share};
+use umbel_core::{message::Qos, share, topic::Filter};
 
 use super::{Outbound, Stage};
 use crate::broker::delivery::{BackupLocation, Delivery};
+
+/// Groups that a queue remembers. If the client leaves further groups, their rows can wait until the
+/// session ends or its shard moves.
+const GROUPS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Undelivered {
@@ -35,9 +39,15 @@ pub(crate) struct RemainingRows {
 }
 
 impl Outbound {
-    /// Records whether recovery found rows from shared subscriptions.
-    pub(crate) const fn set_has_shared(&mut self, has_shared: bool) {
-        self.has_shared = has_shared;
+    /// Records the shared subscription of a row.
+    pub(crate) fn note_group(&mut self, filter: &Arc<Filter>) {
+        if self.groups.len() < GROUPS_MAX {
+            self.groups.insert(Arc::clone(filter));
+        }
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &Filter> {
+        self.groups.iter().map(Arc::as_ref)
     }
 
     /// Reassigns a spilled row to another member.
@@ -49,8 +59,8 @@ impl Outbound {
     }
 
     /// Whether messages wait in storage of which some may have come by a shared subscription.
-    pub(crate) const fn has_shared_rows(&self) -> bool {
-        self.has_shared && self.stored_messages > 0
+    pub(crate) fn has_shared_rows(&self) -> bool {
+        !self.groups.is_empty() && self.stored_messages > 0
     }
 
     /// Like [`Self::reassign_row`], but can be [undone](Self::restore_row). Returns false if the
@@ -79,7 +89,7 @@ impl Outbound {
     /// See [`RemainingRows`].
     pub(crate) fn rows_left(&self) -> RemainingRows {
         RemainingRows {
-            has_shared: self.has_shared,
+            has_shared: !self.groups.is_empty(),
             base: self.base,
             next: self.next_sequence,
             sent: self.sent_before.max(self.highest_sent),

@@ -114,6 +114,11 @@ impl Outbound {
         self.deleting.clone()
     }
 
+    /// Changes whenever a proxy detaches.
+    pub(crate) const fn read_generation(&self) -> u64 {
+        self.read_generation
+    }
+
     /// Rows up to here belong to an earlier session of the client.
     pub(crate) const fn base(&self) -> u64 {
         self.base

@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 use umbel_core::ids::{ShardId, Term};
 use umbel_storage::{Operation, ProposeError, Receipt, Table, Write};
 
-use super::{Sessions, redistribute::Leftover};
+use super::{Sessions, redistribute::Leftover, transfer::ReassignmentPermit};
 use crate::broker::{
     batch::Row,
     mailbox::Mailbox,
-    metrics::{self, DropReason},
+    metrics::{self, DropReason, DuplicateCause},
     rows,
     ticket::{Outcome, Pending, start},
 };
@@ -53,6 +53,12 @@ impl Sessions {
     pub(super) fn may_write(&self, session: &Mailbox) -> bool {
         !self.durable.is_following()
             || self.common.ledger.term(session.shard()) == Some(session.term())
+    }
+
+    /// Returns whether the session's rows have another owner. A lapsed lease or a failed transfer can
+    /// return in the same term.
+    pub(super) fn has_lost_shard(&self, session: &Mailbox) -> bool {
+        !self.may_write(session) && self.loaded_term(session.shard()) != session.term()
     }
 
     /// Proposes writes of a session.
@@ -138,6 +144,8 @@ pub(crate) struct Deletions {
     scheduled: AtomicBool,
     /// Those of the rows whose write had an unknown outcome, with the slot of their receipt.
     in_doubt: Mutex<BTreeMap<RowId, Option<u16>>>,
+    /// Those of the rows whose message another member has.
+    reassigned: Mutex<BTreeMap<RowId, ReassignmentPermit>>,
 }
 
 /// The term in which a row was written, and its key.
@@ -186,7 +194,13 @@ impl Deletions {
         writes.splice(..0, receipts.map(|key| Write::delete(Table::Queue, key)));
     }
 
-    fn finish(&self, mailbox: &Mailbox, sequence: u64) {
+    fn finish(&self, mailbox: &Mailbox, sequence: u64, is_deleted: bool) {
+        let mut reassigned = self.reassigned.lock();
+        if !reassigned.is_empty() && reassigned.remove(&row_id(mailbox, sequence)).is_some() {
+            metrics::possible_duplicates(DuplicateCause::OwnerChanged, usize::from(!is_deleted));
+        }
+        drop(reassigned);
+
         let mut in_doubt = self.in_doubt.lock();
         if !in_doubt.is_empty() {
             in_doubt.remove(&row_id(mailbox, sequence));
@@ -202,6 +216,18 @@ impl Sessions {
             .lock()
             .push((Arc::clone(mailbox), sequence));
         self.schedule_deletions(self.common.config.delete_delay);
+    }
+
+    /// Like [`Self::delete_soon`], and keeps the permit until the deletion commits.
+    pub(super) fn delete_reassigned(
+        &self,
+        mailbox: &Arc<Mailbox>,
+        sequence: u64,
+        permit: ReassignmentPermit,
+    ) {
+        let key = row_id(mailbox, sequence);
+        self.deletions.reassigned.lock().insert(key, permit);
+        self.delete_soon(mailbox, sequence);
     }
 
     fn schedule_deletions(&self, delay: Duration) {
@@ -246,7 +272,7 @@ impl Sessions {
         for (rows, receipt) in proposals {
             if receipt.await.is_ok() {
                 for (mailbox, sequence) in rows {
-                    self.deletions.finish(mailbox, *sequence);
+                    self.deletions.finish(mailbox, *sequence, true);
                     let mut state = mailbox.lock();
                     let mut is_blocked = false;
                     if let Some(outbound) = state.outbound_if_any() {
@@ -261,12 +287,12 @@ impl Sessions {
                 }
             } else {
                 // Retry for ended sessions too, because the next owner would treat the rows as
-                // queued messages. A lapsed lease can return in the same term.
+                // queued messages.
                 for (owner, sequence) in rows {
-                    if self.may_write(owner) || self.loaded_term(owner.shard()) == owner.term() {
-                        retries.push((Arc::clone(owner), *sequence));
+                    if self.has_lost_shard(owner) {
+                        self.deletions.finish(owner, *sequence, false);
                     } else {
-                        self.deletions.finish(owner, *sequence);
+                        retries.push((Arc::clone(owner), *sequence));
                     }
                 }
             }

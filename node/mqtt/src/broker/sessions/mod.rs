@@ -16,6 +16,7 @@ mod recover;
 mod redistribute;
 mod subscriptions;
 mod sweep;
+mod transfer;
 mod wills;
 
 use std::sync::{Arc, Weak};
@@ -48,6 +49,8 @@ pub(crate) struct Sessions {
     cleanups: cleanup::PendingCleanups,
     offline_members: offline_members::OfflineMembers,
     pub(super) leftovers: redistribute::Leftovers,
+    /// Indexed by shard.
+    reassignments: Box<[transfer::ReassignmentGate]>,
     wills: wills::Wills,
     /// Lets methods that take `&self` obtain an `Arc`.
     weak_self: Weak<Self>,
@@ -63,6 +66,9 @@ impl Sessions {
                 Weak::clone(weak_self) as Weak<dyn Queues>,
             ),
             durable: home::DurableSessions::new(common.ledger.shards()),
+            reassignments: (0..common.ledger.shards())
+                .map(|_| transfer::ReassignmentGate::default())
+                .collect(),
             common,
             deletions: durable::Deletions::default(),
             cleanups: cleanup::PendingCleanups::default(),

@@ -5,7 +5,7 @@
 //! [`umbel_core::share`]. A row stays until another member has its message.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -72,7 +72,9 @@ impl Sessions {
                 is_offering: false,
             });
 
-            let may_begin = !member.is_offering && active_offers < OFFERING_MAX;
+            let may_begin = !member.is_offering
+                && active_offers < OFFERING_MAX
+                && self.is_shard_ready(session.shard());
             if may_begin && self.has_connected_group_member(&session) {
                 member.is_offering = true;
                 active_offers += 1;
@@ -94,14 +96,18 @@ impl Sessions {
     }
 
     fn has_connected_group_member(&self, session: &Mailbox) -> bool {
-        let groups: Vec<Filter> = {
-            let state = session.lock();
-            let filters = state.subscriptions.iter().map(|(filter, _)| filter);
-            filters
-                .filter(|filter| filter.group().is_some())
-                .cloned()
-                .collect()
-        };
+        let mut state = session.lock();
+        let filters = state.subscriptions.iter().map(|(filter, _)| filter);
+        let mut groups: BTreeSet<Filter> = filters
+            .filter(|filter| filter.group().is_some())
+            .cloned()
+            .collect();
+        // The client may have unsubscribed from the groups of its rows.
+        if let Some(outbound) = state.outbound_if_any() {
+            groups.extend(outbound.groups().cloned());
+        }
+        drop(state);
+
         let mut groups = groups.iter();
         groups.any(|group| self.routing.has_connected_member(group))
     }
@@ -117,6 +123,9 @@ impl Sessions {
         let mut retry_after = None;
         let mut failed_groups = Vec::<Arc<Filter>>::new();
         loop {
+            // The page can become outdated during the offers.
+            let generation = session.lock().outbound().read_generation();
+            let deleting = session.lock().outbound().deleting();
             let (page, is_last) = self.read_queue(session, after, PAGE);
             for row in page {
                 let previous = std::mem::replace(&mut after, row.sequence);
@@ -124,15 +133,16 @@ impl Sessions {
                     continue;
                 };
 
-                let was_sent = session.lock().outbound().was_sent(row.sequence);
+                let was_sent = session.lock().outbound().was_sent(row.sequence) && !row.is_unsent();
                 let must_keep = row.released || was_sent && may_reconnect;
                 if must_keep
+                    || deleting.contains(&row.sequence)
                     || !share::should_reassign(row.qos, was_sent)
                     || failed_groups.contains(&filter)
                 {
                     continue;
                 }
-                if !self.offer_one(session, row, &filter).await {
+                if !self.offer_one(session, row, &filter, generation).await {
                     retry_after = retry_after.or(Some(previous));
                     failed_groups.push(filter);
                 }
@@ -145,13 +155,23 @@ impl Sessions {
     }
 
     /// Offers one message. On false, it and the later messages of its group stay queued.
-    async fn offer_one(&self, session: &Arc<Mailbox>, row: Delivery, filter: &Filter) -> bool {
+    async fn offer_one(
+        &self,
+        session: &Arc<Mailbox>,
+        row: Delivery,
+        filter: &Filter,
+        read_generation: u64,
+    ) -> bool {
+        let Some(permit) = self.begin_reassignment(session) else {
+            return false;
+        };
         let sequence = row.sequence;
         let size = cost(&row.message);
         {
             let mut state = session.lock();
             if state.ended
                 || state.gateway.is_some()
+                || state.outbound().read_generation() != read_generation
                 || !state.outbound().try_reassign_row(sequence, size)
             {
                 return false;
@@ -164,7 +184,7 @@ impl Sessions {
             .await
             == Outcome::Done
         {
-            self.delete_soon(session, sequence);
+            self.delete_reassigned(session, sequence, permit);
             return true;
         }
 

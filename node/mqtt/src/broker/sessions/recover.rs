@@ -131,7 +131,9 @@ impl Sessions {
             let mut state = mailbox.lock();
             let mut outbound = Outbound::recovered(&queue.rows, window, floor);
             outbound.set_first_expiry(queue.first_expiry);
-            outbound.set_has_shared(!queue.groups.is_empty());
+            for group in &queue.groups {
+                outbound.note_group(group);
+            }
             state.restore(outbound);
             drop(state);
             if !queue.groups.is_empty() {

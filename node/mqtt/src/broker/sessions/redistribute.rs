@@ -239,6 +239,28 @@ impl Sessions {
         }
     }
 
+    /// Like [`Self::redistribute_one`], and deletes the message's row.
+    async fn redistribute_row(
+        &self,
+        leftover: &Leftover,
+        row: &Row,
+        orphaned_since: &mut Option<Instant>,
+    ) -> Option<Outcome> {
+        let Some(permit) = self.begin_reassignment(&row.mailbox) else {
+            let is_for_next_owner =
+                self.has_lost_shard(&row.mailbox) || self.routing.shared_backups.is_stopping();
+            return is_for_next_owner.then_some(Outcome::Unavailable);
+        };
+
+        let outcome = self.redistribute_one(leftover, orphaned_since).await?;
+        if outcome == Outcome::Done {
+            self.delete_reassigned(&row.mailbox, row.sequence, permit);
+        } else {
+            self.delete_soon(&row.mailbox, row.sequence);
+        }
+        Some(outcome)
+    }
+
     /// Redistributes the shared subscription rows of an ended durable session and deletes the
     /// others. Reads the disk. Sequence numbers are never reused, so a new session is not affected.
     pub(crate) fn redistribute_rows(self: &Arc<Self>, mailbox: Arc<Mailbox>, rows: RemainingRows) {
@@ -303,7 +325,7 @@ impl Sessions {
                 let is_reassignable = |queued: &Delivery| {
                     queued.share.is_some()
                         && !queued.released
-                        && share::should_reassign(queued.qos, was_sent)
+                        && share::should_reassign(queued.qos, was_sent && !queued.is_unsent())
                 };
                 match delivery.filter(|_| !rows.deleting.contains(&sequence)) {
                     Some(delivery) if is_reassignable(&delivery) => {
@@ -347,7 +369,7 @@ impl Sessions {
 
                 let sequence = row.sequence;
                 let outbound = state.outbound();
-                let was_sent = outbound.was_sent(sequence);
+                let was_sent = outbound.was_sent(sequence) && !row.is_unsent();
                 outbound.reassign_row(sequence, cost(&row.message));
                 if share::should_reassign(row.qos, was_sent) {
                     leftovers.push(Leftover::with_row(row, mailbox, sequence));
@@ -375,23 +397,21 @@ async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) 
             let Some(sessions) = sessions.upgrade() else {
                 return;
             };
-            let is_owner = leftover
-                .row
-                .as_ref()
-                .is_none_or(|row| sessions.may_write(&row.mailbox));
-            let outcome = if is_owner {
-                sessions
-                    .redistribute_one(&leftover, &mut orphaned_since)
-                    .await
-            } else {
-                Some(Outcome::Unavailable) // the next owner of the shard has it
+            let outcome = match &leftover.row {
+                Some(row) => {
+                    sessions
+                        .redistribute_row(&leftover, row, &mut orphaned_since)
+                        .await
+                },
+                None => {
+                    sessions
+                        .redistribute_one(&leftover, &mut orphaned_since)
+                        .await
+                },
             };
 
             if outcome.is_some() {
                 sessions.leftovers.remove(&leftover);
-                if let Some(row) = leftover.row.filter(|_| is_owner) {
-                    sessions.delete_soon(&row.mailbox, row.sequence);
-                }
                 let lender = leftover.delivery.share.and_then(|share| share.backup);
                 sessions
                     .routing

@@ -81,7 +81,10 @@ impl Routing {
     ) -> Pending {
         start_settled(Box::pin(async move {
             let mut search = MemberSearch::default();
-            let outcome = self.find_member(&envelope, &filter, &mut search).await;
+            let timeout = envelope.retry_policy.owner_timeout();
+            let outcome = self
+                .find_member(&envelope, &filter, &mut search, timeout)
+                .await;
             match outcome {
                 Outcome::NoMatch => {
                     let has_members = !self.locate_members(&filter).placements.is_empty();
@@ -249,15 +252,21 @@ impl Routing {
         Outcome::NoMatch
     }
 
-    /// Redelivers a message that a member had not acknowledged when its session ended.
+    /// Redelivers a message that a member had not acknowledged when its session ended. Makes one round
+    /// of offers, so that the caller can stop between rounds.
     pub(crate) async fn redeliver_shared(
         self: &Arc<Self>,
         message: &Arc<Message>,
         filter: &Filter,
     ) -> Outcome {
         let envelope = self.new_envelope(message, RetryPolicy::Reassigned);
-        self.find_member(&envelope, filter, &mut MemberSearch::default())
-            .await
+        self.find_member(
+            &envelope,
+            filter,
+            &mut MemberSearch::default(),
+            Duration::ZERO,
+        )
+        .await
     }
 
     /// Offers a message that is queued for one member to another that is connected and not busy.
@@ -291,8 +300,9 @@ impl Routing {
         envelope: &Envelope,
         filter: &Filter,
         search: &mut MemberSearch<MemberLocation>,
+        timeout: Duration,
     ) -> Outcome {
-        let deadline = Instant::now() + envelope.retry_policy.owner_timeout();
+        let deadline = Instant::now() + timeout;
         let mut changes = self.common.nodes.changes();
 
         loop {

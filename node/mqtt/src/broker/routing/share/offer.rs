@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout_at};
 use umbel_core::{
+    cluster::Release,
     ids::NodeId,
     message::Qos,
     share::{MemberReadiness, MemberSearch, OfferResult},
@@ -256,6 +257,13 @@ impl Routing {
         if let Some(share) = &mut delivery.share {
             share.backup = backup.filter(|_| is_acknowledged);
         }
+        // A free member gets the message at once, so the flag would only cost a second write.
+        delivery.set_unsent(
+            delivery.qos == Qos::ExactlyOnce
+                && mailbox.is_durable()
+                && mailbox.readiness() != MemberReadiness::Free
+                && self.common.nodes.oldest_release() >= Release::V0_4,
+        );
 
         match batch.offer(&mailbox, delivery) {
             EnqueueResult::Queued { .. } => {

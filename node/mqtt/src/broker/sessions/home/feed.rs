@@ -134,6 +134,9 @@ impl Sessions {
     ) -> Option<Delivery> {
         let mut denied = Vec::new();
         let next = loop {
+            if self.holds_back_unsent(session, state, window) {
+                break None;
+            }
             let Some(next) = state
                 .outbound_if_any()?
                 .next_within(window, self.common.queue_limits.window_bytes)
@@ -145,7 +148,10 @@ impl Sessions {
             let must_reassign = next.share.is_some()
                 && !next.released
                 && state.denies(&next.message.topic)
-                && should_reassign(next.qos, state.outbound().was_sent(sequence));
+                && should_reassign(
+                    next.qos,
+                    state.outbound().was_sent(sequence) && !next.is_unsent(),
+                );
             if !must_reassign {
                 break Some(Delivery {
                     share: None,

@@ -28,6 +28,7 @@ mod feed;
 mod ownership;
 mod requests;
 mod shards;
+mod unsent;
 
 use std::sync::{Arc, Weak};
 

@@ -41,6 +41,7 @@ pub(super) type ShardHook = (NodeId, ShardId, Box<dyn FnOnce() + Send>);
 pub(in super::super) struct Links {
     pub(super) inner: Mutex<Inner>,
     pub(super) changed: Notify,
+    pub(super) transfer_hooks: Mutex<BTreeMap<NodeId, TransferHook>>,
     pub(super) on_look: Mutex<Option<ShardHook>>,
     /// Runs on the next scan.
     pub(super) on_read: Mutex<Option<ShardHook>>,
@@ -169,6 +170,15 @@ fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> T {
 }
 
 impl TestCluster {
+    /// Runs the owner's hook, as the first step of a planned transfer.
+    pub(in super::super) fn begin_transfer(
+        &self,
+        shard: ShardId,
+    ) -> BoxFuture<'static, TransferGuard> {
+        let owner = self.owner(shard).node;
+        self.links.transfer_hooks.lock()[&owner](shard)
+    }
+
     /// Loses the responses to the requests of `from`, although they are executed. [`Self::heal`] ends that.
     pub(in super::super) fn lose_responses(&self, from: u64, to: u64) {
         self.links

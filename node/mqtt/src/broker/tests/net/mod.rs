@@ -21,6 +21,7 @@ use umbel_core::{
 use umbel_storage::{
     Boot, Ledger, Nodes, Owner, Pairs, Peer, PeerError, ProposeError, Reachability, ReadError,
     Receipt, Table, Write, codec,
+    ledger::{TransferGuard, TransferHook},
     memory::{MemoryLedger, MemoryNodes},
 };
 
@@ -63,6 +64,10 @@ impl Ledger for NodeLedger {
         let inner = self.links.inner.lock();
         let owner = inner.owners.get(&shard)?;
         (owner.node == self.me).then_some(owner.term)
+    }
+
+    fn set_transfer_hook(&self, hook: TransferHook) {
+        self.links.transfer_hooks.lock().insert(self.me, hook);
     }
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {

@@ -1,0 +1,195 @@
+//! The stored backlog of a group member, while the member leaves or its shard moves.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use umbel_core::{cluster::Release, ids::ClientId, message::Qos};
+use umbel_storage::{Ledger as _, Table};
+
+use super::{
+    broadcasts::{SHARD, names_in_shard},
+    fixture::{Client, V5, connect_as, messages},
+    homes::{durable, payloads, subscribe, take},
+    lost_responses::TERM,
+    net::{TestCluster, message, payloads_of, sleep_briefly},
+};
+use crate::broker::rows;
+
+const GROUP: &str = "$share/g/orders";
+
+fn worker_name() -> String {
+    names_in_shard(1).next().expect("one name")
+}
+
+/// Connects the member whose session is in [`SHARD`], on node 1.
+async fn connect_worker(net: &TestCluster) -> Client {
+    net.connect(1, durable(&worker_name()).receive_maximum(1))
+        .await
+}
+
+async fn publish_backlog(net: &TestCluster, qos: Qos) {
+    net.converged().await;
+    for payload in ["1", "2", "3"] {
+        let published = net
+            .broker(1)
+            .publish_external(message("orders", payload, qos));
+        assert_eq!(published.await, Ok(()));
+    }
+}
+
+async fn queue_for_offline_worker(net: &TestCluster, qos: Qos) {
+    let mut worker = connect_worker(net).await;
+    subscribe(&mut worker, GROUP, qos).await;
+    worker.disconnect().await;
+    publish_backlog(net, qos).await;
+}
+
+async fn end_worker_session(net: &TestCluster) {
+    let clean = net.connect(1, connect_as(&worker_name(), V5)).await;
+    clean.disconnect().await;
+    sleep_briefly().await;
+}
+
+/// Connects a clean member to node 2. Its SUBACK may arrive later.
+async fn join_group(net: &TestCluster) -> Client {
+    let mut member = net.connect(2, connect_as("other", V5)).await;
+    assert!(messages(member.subscribe(GROUP, Qos::ExactlyOnce)).is_empty());
+    member
+}
+
+/// Lets the owner reassign rows, and returns the payloads that the member gets.
+async fn reassigned(net: &TestCluster, member: &mut Client) -> String {
+    net.converged().await;
+    sleep_briefly().await;
+    net.broker(net.owner(SHARD).node.0).sweep();
+    sleep(Duration::from_millis(500)).await;
+    member.payloads().concat()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_waits_until_reassigned_rows_are_deleted() {
+    for has_ended in [false, true] {
+        let net = TestCluster::new(3).await;
+        queue_for_offline_worker(&net, Qos::ExactlyOnce).await;
+        if has_ended {
+            end_worker_session(&net).await;
+        }
+        net.stall(SHARD, TERM);
+        let mut other = join_group(&net).await;
+        assert_eq!(reassigned(&net, &mut other).await, "123");
+
+        let mut transfer = net.begin_transfer(SHARD);
+        let early = timeout(Duration::from_millis(100), &mut transfer).await;
+        assert!(early.is_err());
+        net.resume(SHARD, TERM).await;
+        let guard = transfer.await;
+        net.move_shard(SHARD, 3);
+        drop(guard);
+        assert_eq!(reassigned(&net, &mut other).await, "");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reassignment_pauses_until_a_transfer_succeeds_or_fails() {
+    for (has_ended, succeeds) in [(false, false), (false, true), (true, false), (true, true)] {
+        let net = TestCluster::new(3).await;
+        queue_for_offline_worker(&net, Qos::ExactlyOnce).await;
+        let guard = net.begin_transfer(SHARD).await;
+        if has_ended {
+            end_worker_session(&net).await;
+        }
+        let mut other = join_group(&net).await;
+        assert_eq!(reassigned(&net, &mut other).await, "");
+
+        if succeeds {
+            net.move_shard(SHARD, 3);
+        } else {
+            net.lapse_lease(SHARD, Duration::from_millis(500)).await;
+        }
+        drop(guard);
+        assert_eq!(reassigned(&net, &mut other).await, "123");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_deletion_does_not_prevent_a_transfer() {
+    let net = TestCluster::new(3).await;
+    queue_for_offline_worker(&net, Qos::AtLeastOnce).await;
+    net.stall(SHARD, TERM);
+    let mut other = join_group(&net).await;
+    assert_eq!(reassigned(&net, &mut other).await, "123");
+
+    let transfer = timeout(Duration::from_secs(2), net.begin_transfer(SHARD));
+    assert!(transfer.await.is_ok(), "simulated time");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backlog_of_a_member_that_unsubscribed_goes_to_its_group() {
+    let net = TestCluster::new(3).await;
+    let mut worker = connect_worker(&net).await;
+    subscribe(&mut worker, GROUP, Qos::AtLeastOnce).await;
+    publish_backlog(&net, Qos::AtLeastOnce).await;
+    assert_eq!(payloads_of(&mut worker, 1).await, ["1"]);
+    worker.unsubscribe(GROUP);
+    sleep_briefly().await;
+    worker.disconnect().await;
+
+    let mut other = join_group(&net).await;
+    assert_eq!(reassigned(&net, &mut other).await, "23");
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(reassigned(&net, &mut other).await, "1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failover_keeps_only_the_sent_qos_2_message_from_other_members() {
+    for (was_offline, has_ended) in [(false, false), (false, true), (true, false), (true, true)] {
+        let net = TestCluster::new(3).await;
+        if was_offline {
+            queue_for_offline_worker(&net, Qos::ExactlyOnce).await;
+        }
+        let mut worker = connect_worker(&net).await;
+        if !was_offline {
+            subscribe(&mut worker, GROUP, Qos::ExactlyOnce).await;
+            publish_backlog(&net, Qos::ExactlyOnce).await;
+        }
+        assert_eq!(payloads_of(&mut worker, 1).await, ["1"]);
+        worker.lose_connection().await;
+
+        net.move_shard(SHARD, 3);
+        net.converged().await;
+        if has_ended {
+            end_worker_session(&net).await;
+        }
+        let mut other = join_group(&net).await;
+        assert_eq!(reassigned(&net, &mut other).await, "23");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unsent_row_is_pushed_only_after_its_flag_is_cleared() {
+    let net = TestCluster::new(3).await;
+    queue_for_offline_worker(&net, Qos::ExactlyOnce).await;
+    net.stall(SHARD, TERM);
+    let mut worker = connect_worker(&net).await;
+    for _ in 0..3 {
+        assert!(worker.payloads().is_empty());
+        sleep_briefly().await;
+    }
+    assert_eq!(net.stalled(SHARD, TERM), 1);
+
+    net.refuse(SHARD, TERM);
+    assert_eq!(payloads(&take(&mut worker, 3).await), ["1", "2", "3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rows_get_the_unsent_flag_only_if_all_nodes_read_it() {
+    for (release, format) in [(Release::V0_3, 2), (Release::V0_4, 4)] {
+        let net = TestCluster::new(1).await;
+        net.node(1).nodes.set_oldest_release(release);
+        queue_for_offline_worker(&net, Qos::ExactlyOnce).await;
+
+        let prefix = rows::prefix(&ClientId::parse(&worker_name()).unwrap());
+        let stored = net.ledger.scan(SHARD, Table::Queue, &prefix, None, 1);
+        assert_eq!(stored.unwrap()[0].1[0], format);
+    }
+}
