@@ -6,6 +6,10 @@ test('selected devices join a group, whose page shows them with charts', async (
   await page.goto('/devices?q=id:sim-003*');
   await page.getByLabel('Select all').check();
   await page.getByRole('button', { name: 'Add to group…' }).click();
+  await dialog.getByLabel('Group').fill('two words');
+  await expect(dialog).toContainText('Start with a letter');
+  await dialog.getByLabel('Group').fill('early-adopters');
+  await expect(dialog).toContainText('This group is dynamic');
   await dialog.getByLabel('Group').fill('trial');
   await dialog.getByLabel('Type 10 to confirm').fill('10');
   await dialog.getByRole('button', { name: 'Add to group' }).click();

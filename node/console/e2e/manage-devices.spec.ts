@@ -135,7 +135,7 @@ test('an added device connects with its download, and is disconnected, blocked a
   await expect.poll(() => gates(api)).toEqual(['gate-old']);
 
   await page.goto('/devices/gate:7');
-  await expect(page.getByText(/history erased .*, purge (pending|complete)/)).toBeVisible();
+  await expect(page.getByText(/history erased .*,\s+removal\s+from\s+disk\s+(pending|complete)/)).toBeVisible();
 });
 
 test('an edit keeps the other fields, and does not overwrite a concurrent change', async ({ page, api }) => {

@@ -45,6 +45,7 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
     await open('/groups/lamps');
     await expect(main).toContainText(/Devices\s*unknown/);
     await expect(main).not.toContainText('No devices in this group');
+    await expect(main).not.toContainText('`');
 
     await open('/map');
     await expect(main).toContainText('Incomplete data');

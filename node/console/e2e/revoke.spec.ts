@@ -39,3 +39,12 @@ test('a revoked device is disconnected and cannot reconnect, and the audit log n
   await expect(page.getByRole('row', { name: 'revoke device lamp' })).toContainText('admin');
   await expectAccessible(page);
 });
+
+test('a certificate that has just expired counts as past', async ({ page }) => {
+  const month = new Date().toISOString().slice(0, 7);
+  await page.route(/certificates\/expiry/, (route) =>
+    route.fulfill({ json: { months: { [month]: route.request().url().includes('ends_before') ? 1 : 5 } } }),
+  );
+  await page.goto('/provisioning/certificates');
+  await expect(page.getByRole('link', { name: '1 Past' })).toBeVisible();
+});

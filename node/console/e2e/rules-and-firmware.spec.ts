@@ -39,6 +39,7 @@ test('firmware is uploaded and becomes the action of a rollout', async ({ page, 
   await expect(
     page.getByRole('region', { name: 'Versions in the fleet' }).getByRole('link', { name: 'Roll out' }),
   ).toBeVisible();
+  await expect(page.getByRole('region', { name: 'File' })).toContainText(/Size\s*488 KiB/);
   await page.goto('/catalog/artifacts');
   await page
     .getByRole('row', { name: /door-9.*488 KiB/ })
@@ -57,4 +58,14 @@ test('firmware is uploaded and becomes the action of a rollout', async ({ page, 
       action: { firmware: { artifact: 'door-9', download_origin: 'https://fleet', supersede: true } },
     },
   });
+});
+
+test('a page explains once why the node rejects its requests', async ({ page }) => {
+  const json = { detail: 'no quorum: run `umbel ctl nodes`', instance: 'request-1' };
+  await page.route(/v1\/(events\/digest|artifacts|cluster\/artifact-status)/, (route) =>
+    route.fulfill({ status: 503, json }),
+  );
+  await page.goto('/firmware');
+  await expect(page.getByText('rejects requests')).toBeVisible();
+  await expect(page.getByText('umbel ctl nodes')).toHaveCount(1);
 });

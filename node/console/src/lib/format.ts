@@ -50,6 +50,13 @@ export function relative(at: number, now: number): string {
   return at < now ? `${duration(now - at)} ago` : `in ${duration(at - now)}`;
 }
 
+/** Like `relative`, for a time that the node has rounded down to the hour. */
+export function relativeHour(at: number, now: number): string {
+  const hour = 3_600_000;
+  const hours = Math.floor((now - at) / hour);
+  return hours < 1 ? 'in the last hour' : `about ${duration(hours * hour)} ago`;
+}
+
 export function bytes(value: number): string {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(value, 1)) / 10));
   const scaled = value / 1024 ** power;

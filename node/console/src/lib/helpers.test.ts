@@ -1,9 +1,11 @@
 import { expect, test } from 'vitest';
+import { blockingExpiry } from './device/certificates';
 import { differences } from './diff';
 import { csvLine } from './download';
-import { duration, partialCount, percent, timestamp } from './format';
+import { duration, partialCount, percent, relativeHour, timestamp } from './format';
 import { allOf, parseSyntaxError, term, tokenAtCaret } from './query';
 import { stageSizes } from './rollouts';
+import { sinkState } from './sinks';
 import { targetQuery, nextVersion, versions } from './versions';
 
 test('a quoted value matches literally in a query', () => {
@@ -88,4 +90,24 @@ test('versions compare as numbers', () => {
   const spec = { site: 'north hall', type: '*', versions: { 'v2.9': {}, 'v2.10': {}, 'v1.0': {} } };
   expect(versions(spec)).toEqual(['v2.10', 'v2.9', 'v1.0']);
   expect([nextVersion(spec), targetQuery(spec)]).toEqual(['v2.11', 'site:"north hall"']);
+});
+
+test('a time that is rounded to the hour shows no minutes', () => {
+  expect(relativeHour(0, 43 * 60_000)).toBe('in the last hour');
+  expect(relativeHour(0, 103 * 60_000)).toBe('about 1 h ago');
+});
+
+test('a sink without input is idle, unless it fails', () => {
+  expect(sinkState({ state: 'ok' }).label).toBe('ok');
+  expect(sinkState({ state: 'ok', warning: 'no input' }).label).toBe('idle');
+  expect(sinkState({ state: 'failing', warning: 'no input' }).label).toBe('failing');
+});
+
+test('an expired certificate is reported until the device uses a valid one', () => {
+  const now = Date.parse('2027-03-01');
+  const expired = { status: 'active', not_after: '2027-02-01' } as const;
+  const valid = { status: 'active', not_after: '2028-02-01' } as const;
+  expect(blockingExpiry([expired], now)).toBe(Date.parse('2027-02-01'));
+  expect(blockingExpiry([{ ...expired, last_used: '2027-01-31' }, valid], now)).toBe(Date.parse('2027-02-01'));
+  expect(blockingExpiry([expired, { ...valid, last_used: '2027-02-02' }], now)).toBeUndefined();
 });

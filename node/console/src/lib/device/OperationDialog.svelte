@@ -2,6 +2,7 @@
 <script lang="ts">
   import { untrack } from 'svelte';
   import { count, plural } from '../format';
+  import { load } from '../load.svelte';
   import { toast } from '../toast.svelte';
   import { confirmation } from '../dry-run';
   import { Dialog, Field } from '../ui';
@@ -28,7 +29,18 @@
 
   const NAMED_MAX = 10;
   // What the user confirms must not change while the dialog is open.
-  const { label, done, effect, isIrreversible, needsGroup, run, permission, options = [] } = untrack(() => operation);
+  const {
+    label,
+    title,
+    done,
+    effect,
+    isIrreversible,
+    needsGroup,
+    checkGroup,
+    run,
+    permission,
+    options = [],
+  } = untrack(() => operation);
   const targets = untrack(() => permissions.devices(...permission));
   const forbidden = untrack(() => ids.length - targets.length);
   const offered = options.filter((option) => {
@@ -44,6 +56,8 @@
   let group = $state(untrack(() => initialGroup));
   let batch = $state.raw<Batch>();
   const patch = $derived(toPatch(EDITS, edit));
+  const groupError = load(async (signal) => (group.trim() ? await checkGroup?.(group.trim(), signal) : undefined));
+  const isGroupReady = $derived(group.trim() !== '' && !groupError.loading && !groupError.value);
 
   async function submit() {
     const input = { options: checked, patch, group: group.trim() };
@@ -61,10 +75,10 @@
 </script>
 
 <Dialog
-  title="{label}{needsGroup ? ':' : ''} {subject}"
+  title="{title ?? label} {subject}"
   submit={batch ? undefined : operation === EDIT ? 'Apply' : label}
   danger={isIrreversible}
-  disabled={(operation === EDIT && !patch) || (needsGroup && !group.trim())}
+  disabled={(operation === EDIT && !patch) || (needsGroup && !isGroupReady)}
   confirm={batch ? undefined : confirm}
   changed={batch?.isRunning}
   discard={batch && 'Stop and discard the report? Completed changes are kept.'}
@@ -75,7 +89,9 @@
     <BatchReport {batch} {done} />
   {:else}
     {#if operation === EDIT}<EditFields edits={EDITS} bind:input={edit} />{/if}
-    {#if needsGroup}<Field label="Group"><ValueInput field="groups" bind:value={group} /></Field>{/if}
+    {#if needsGroup}<Field label="Group" error={groupError.value}>
+        <ValueInput field="groups" bind:value={group} />
+      </Field>{/if}
     <p>{effect}</p>
     {#if offered.length > 0}
       <div>

@@ -1,11 +1,14 @@
 /** The operations that a device's page and a selection of devices have in common. */
 import { api, ApiError, ok, optional, raw, type Schemas } from '../api';
+import { catalog, isResourceName } from '../catalog';
 import { session } from '../session.svelte';
 import type { Permission } from './permissions';
 import { patchDevice } from './registry';
 
 export interface Operation {
   label: string;
+  /** The words before the devices in the dialog's title. Default: the label. */
+  title?: string;
   /** The label in the past tense. */
   done: string;
   permission: Permission;
@@ -15,6 +18,8 @@ export interface Operation {
   isIrreversible?: boolean;
   /** Whether the dialog asks for the name of a group. */
   needsGroup?: boolean;
+  /** Resolves to a reason if the operation would fail for every device. */
+  checkGroup?: (group: string, signal: AbortSignal) => Promise<string | undefined>;
   /** Checkboxes, each with its own permission. */
   options?: { name: string; label: string; permission: Permission; isAllowed?: () => boolean }[];
   /** Resolves to a reason if there was nothing to do. */
@@ -60,10 +65,20 @@ async function changeGroups(id: string, change: (groups: string[]) => string[]):
 
 const JOIN_GROUP: Operation = {
   label: 'Add to group',
+  title: 'Add to group:',
   done: 'Added',
   permission: ['devices', 'write'],
   effect: 'A new name creates a group. The devices get the policies of the group, and stay in their other groups.',
   needsGroup: true,
+  async checkGroup(group, signal) {
+    if (!isResourceName(group))
+      return 'Use up to 128 ASCII letters, digits and `_.:@+=,-`. Start with a letter, a digit or `_`.';
+    if (!session.may('groups')) return undefined;
+    const definition = await optional(catalog.get<Schemas['GroupSpec']>('groups', group, signal));
+    return definition?.spec.query
+      ? 'This group is dynamic: its query selects its devices. Choose a static group.'
+      : undefined;
+  },
   async run(id, { group }) {
     const isChanged = await changeGroups(id, (groups) => [...new Set([...groups, group])]);
     return isChanged ? undefined : `The device is already in ${group}.`;
@@ -72,6 +87,7 @@ const JOIN_GROUP: Operation = {
 
 export const LEAVE_GROUP: Operation = {
   label: 'Remove from group',
+  title: 'Remove from group:',
   done: 'Removed',
   permission: ['devices', 'write'],
   effect: 'The devices lose the policies of the group, and stay in their other groups.',
@@ -127,12 +143,14 @@ const mayErase = () => ['devices', 'shadows'].every((area) => session.scope(area
 
 export const ERASE: Operation = {
   label: 'Erase history',
+  title: 'Erase history of',
   done: 'Erased the history of',
   isAllowed: mayErase,
   permission: ['devices', 'delete'],
   effect:
     'Umbel erases the samples, the timeline, the latest values and the shadow history. This cannot be undone. ' +
-    'The device and its shadows remain. Sinks and backups keep their copies.',
+    'The device and its shadows remain. Sinks and backups keep their copies. ' +
+    'Linked sites erase their data at their next sync.',
   isIrreversible: true,
   async run(id) {
     await raw('DELETE', `/api/v1/devices/${encodeURIComponent(id)}/history`);

@@ -5,7 +5,7 @@
   import { exampleCommand, kindOf } from '../kinds';
   import { load } from '../load.svelte';
   import { link } from '../router.svelte';
-  import { SINK_TONES } from '../sinks';
+  import { sinkState } from '../sinks';
   import { Card, Empty, Loaded, Status } from '../ui';
   import Description from './Description.svelte';
   import NewButton from './NewButton.svelte';
@@ -47,7 +47,7 @@
                 <th scope="row"><a class="truncate" href={link.resource('sinks', name)}>{name}</a></th>
                 {#if status}
                   <td>
-                    <Status tone={SINK_TONES[status.state] ?? 'idle'} label={status.state} />
+                    <Status {...sinkState(status)} />
                     {#if status.state === 'failing'}<p class="muted">{status.last_error?.detail}</p>{/if}
                     {#if status.warning}<p class="warn toned"><Description text={capitalize(status.warning)} /></p>{/if}
                   </td>

@@ -1,12 +1,19 @@
 <!-- @component A relative time with the exact time on hover, or the reverse. -->
 <script lang="ts">
   import { clock } from '../clock.svelte';
-  import { relative } from '../format';
+  import { relative, relativeHour } from '../format';
 
-  let { at, absolute = false }: { at: string | number | null | undefined; absolute?: boolean } = $props();
+  interface Props {
+    at: string | number | null | undefined;
+    absolute?: boolean;
+    /** The node has rounded the time down to the hour. */
+    hourly?: boolean;
+  }
+
+  let { at, absolute = false, hourly = false }: Props = $props();
 
   const ms = $derived(new Date(at ?? NaN).getTime());
-  const ago = $derived(relative(ms, clock.now));
+  const ago = $derived((hourly ? relativeHour : relative)(ms, clock.now));
   const exact = $derived(clock.format(ms));
 </script>
 

@@ -54,7 +54,7 @@
                   </span>
                 </td>
                 <td class="muted">
-                  {#if last_used_at}<Time at={last_used_at} />{:else}never{/if}
+                  {#if last_used_at}<Time at={last_used_at} hourly />{:else}never{/if}
                 </td>
                 <td class="muted wide-only">
                   {#if !spec.expires_at}never

@@ -57,7 +57,7 @@
                 <td class="mono" title={one.id}>{one.id.slice(0, 8)}</td>
                 <td><Status {...certificateStatus(one)} /></td>
                 <td class="nowrap"><Time at={one.not_after} /></td>
-                <td class="wide-only"><Time at={one.last_used} /></td>
+                <td class="wide-only"><Time at={one.last_used} hourly /></td>
                 <td class="wide-only">
                   {one.policies.filter((name) => !Object.hasOwn(one.inline_policies ?? {}, name)).join(', ')}
                   {#each Object.entries(one.inline_policies ?? {}) as [name, policy] (name)}

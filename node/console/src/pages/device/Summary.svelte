@@ -2,6 +2,7 @@
 <script lang="ts">
   import { api, ok, request, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
+  import { blockingExpiry } from '$lib/device/certificates';
   import { capitalize, count, duration, plural } from '$lib/format';
   import { isObject } from '$lib/json';
   import { load } from '$lib/load.svelte';
@@ -53,14 +54,20 @@
     },
     { on: ['presence'], every: 30 },
   );
-  const expiry = load(async (signal) => {
+  const certificates = load(async (signal) => {
     if (!session.may('certificates')) return undefined;
     const { items } = await ok(api.GET('/api/v1/devices/{id}/certificates', { params: { path: { id } }, signal }));
-    return items
-      .flatMap((one) => (one.status === 'active' && one.not_after ? [one.not_after] : []))
-      .sort()
-      .at(-1);
+    return items;
   });
+  const expiry = $derived(
+    certificates.value
+      ?.flatMap((one) => (one.status === 'active' && one.not_after ? [one.not_after] : []))
+      .sort()
+      .at(-1),
+  );
+  const expiredAt = $derived(
+    device.state === 'online' ? undefined : blockingExpiry(certificates.value ?? [], clock.now),
+  );
 </script>
 
 <section class="notice stack tight {STATES[device.state].tone}" aria-label="State">
@@ -76,6 +83,12 @@
   </p>
   {#if device.blocked_until}
     <p><strong>Blocked.</strong> Umbel rejects all certificates that this device had before the block.</p>
+  {/if}
+  {#if expiredAt}
+    <p>
+      <strong>Certificate expired <Time at={expiredAt} />.</strong> The device cannot connect with an expired certificate.
+      Install a new one.
+    </p>
   {/if}
   {#if site && neighbours.value}
     <p>
@@ -95,11 +108,11 @@
       {#if breaks.value}<span>
           {breaks.value.isMore ? 'Over ' : ''}{plural(breaks.value.count, 'disconnect')} in 24 h
         </span>{/if}
-      {#if expiry.value}
-        {const left = $derived(Date.parse(expiry.value) - clock.now)}
+      {#if expiry && !expiredAt}
+        {const left = $derived(Date.parse(expiry) - clock.now)}
         <span class={{ soon: left < SOON_MS }}>
           Certificate {left < 0 ? 'expired' : 'expires'}
-          <Time at={expiry.value} />
+          <Time at={expiry} />
         </span>
       {/if}
     </p>

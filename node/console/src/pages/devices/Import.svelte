@@ -5,6 +5,7 @@
   import { confirmation } from '$lib/dry-run';
   import { count, plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import Description from '$lib/parts/Description.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Dialog, Field, Loaded, Problem, Status, Time } from '$lib/ui';
   import ImportProgress from './ImportProgress.svelte';
@@ -105,7 +106,7 @@
             {#if certificates !== 'none'}{plural(issued, 'certificate')} to issue.{/if}
           </p>
           {#each value.notes as note (note)}<p class="notice {note.startsWith('Warning:') ? 'warn' : 'idle'}">
-              {note}
+              <Description text={note} />
             </p>{/each}
           <ImportRows label="Preview" rows={value.rows} total={created + updated + failed} />
         {/if}

@@ -106,7 +106,9 @@
                 </td>
                 <td class="mono muted wide-only" title={id}>{id.slice(0, 12)}</td>
                 <td class="muted wide-only">{certificate.origin}</td>
-                <td class="wide-only"><Time at={waiting ? certificate.made_at : certificate.last_used} /></td>
+                <td class="wide-only">
+                  <Time at={waiting ? certificate.made_at : certificate.last_used} hourly={!waiting} />
+                </td>
                 <td class="wide-only" title={certificate.not_after}>{certificate.not_after?.slice(0, 10)}</td>
                 <td class="num">
                   {#if status !== 'revoked' && session.may('certificates', 'write')}

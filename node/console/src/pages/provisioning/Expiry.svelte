@@ -6,11 +6,16 @@
   import { load } from '$lib/load.svelte';
   import { Card } from '$lib/ui';
 
-  const ends = load((signal) =>
-    ok(api.GET('/api/v1/certificates/expiry', { params: { query: { status: ['active'] } }, signal })),
-  );
-
   const today = new Date(clock.now);
+  // The node counts by month, so the current month needs two requests.
+  const ends = load(async (signal) => {
+    const read = (range: { ends_from?: string; ends_before?: string }) =>
+      ok(api.GET('/api/v1/certificates/expiry', { params: { query: { status: ['active'], ...range } }, signal }));
+    const now = today.toISOString();
+    const [expired, valid] = await Promise.all([read({ ends_before: now }), read({ ends_from: now })]);
+    return { expired: Object.values(expired.months).reduce((sum, some) => sum + some, 0), months: valid.months };
+  });
+
   const start = (ahead: number) => new Date(Date.UTC(today.getUTCFullYear(), today.getUTCMonth() + ahead));
   const bins = $derived.by(() => {
     const months = Object.entries(ends.value?.months ?? {});
@@ -23,8 +28,11 @@
       return { label, href, certificates: within.reduce((sum, [, some]) => sum + some, 0) };
     };
     const name = (date: Date) => date.toLocaleString('en', { month: 'short', timeZone: 'UTC' });
-    const year = Array.from({ length: 12 }, (_, at) => bin(name(start(at)), start(at), start(at + 1)));
-    return [bin('Past', undefined, start(0)), ...year, bin('Later', start(12))];
+    const year = Array.from({ length: 12 }, (_, at) =>
+      bin(name(start(at)), at === 0 ? today : start(at), start(at + 1)),
+    );
+    const past = { ...bin('Past', undefined, today), certificates: ends.value?.expired ?? 0 };
+    return [past, ...year, bin('Later', start(12))];
   });
   const most = $derived(Math.max(...bins.map((bin) => bin.certificates)));
 </script>

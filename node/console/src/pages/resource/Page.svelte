@@ -17,6 +17,7 @@
   import Warnings from '$lib/parts/Warnings.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Time } from '$lib/ui';
+  import FirmwareFile from './FirmwareFile.svelte';
   import RuleState from './RuleState.svelte';
   import SinkState from './SinkState.svelte';
   import ResourceTest from './ResourceTest.svelte';
@@ -75,7 +76,11 @@
       {/if}
       <Warnings warnings={resource.warnings} />
       <div class="grid">
-        <Card title="Spec"><YamlView value={resource.spec} /></Card>
+        {#if kinds === 'artifacts'}
+          <FirmwareFile spec={resource.spec} />
+        {:else}
+          <Card title="Spec"><YamlView value={resource.spec} /></Card>
+        {/if}
         <div class="stack">
           {#if kinds === 'alert-rules'}
             {#if session.may('alerts')}<RuleState {name} />{/if}

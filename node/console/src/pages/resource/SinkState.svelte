@@ -6,7 +6,7 @@
   import { load } from '$lib/load.svelte';
   import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import { session } from '$lib/session.svelte';
-  import { SINK_TONES } from '$lib/sinks';
+  import { sinkState } from '$lib/sinks';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Dialog, Loaded, Problem, Status, Time } from '$lib/ui';
 
@@ -44,7 +44,7 @@
       {#if status}
         <dl class="facts">
           <dt>State</dt>
-          <dd><Status tone={SINK_TONES[status.state] ?? 'idle'} label={status.state} /></dd>
+          <dd><Status {...sinkState(status)} /></dd>
           <dt>Queued</dt>
           <dd>
             {partialCount(status.waiting, status.missing_nodes)}{#if status.missing_nodes.length === 0}, {bytes(
