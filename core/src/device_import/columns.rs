@@ -1,8 +1,9 @@
 //! Maps the columns of a device list to the fields of a device.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
+use unicode_normalization::UnicodeNormalization as _;
 
 use super::excerpt;
 use crate::device::{Attributes, ENTRIES_MAX};
@@ -33,6 +34,8 @@ pub const CSR_HEADERS: [&str; 5] = [
     "request",
     "pem",
 ];
+/// The CSR headers that can also name another column, such as a ticket number.
+pub(super) const AMBIGUOUS_CSR_HEADERS: [&str; 2] = ["request", "pem"];
 /// The columns of the console's export that describe a device's current state.
 const STATUS_HEADERS: [&str; 8] = [
     "state",
@@ -113,12 +116,15 @@ impl Target {
 
 impl Columns {
     pub fn new(header: &[impl AsRef<str>]) -> Self {
+        Self::with_csr(header, find_header(header, &CSR_HEADERS))
+    }
+
+    pub(super) fn with_csr(header: &[impl AsRef<str>], csr: Option<usize>) -> Self {
         let id = find_header(header, &ID_HEADERS);
-        let csr = find_header(header, &CSR_HEADERS);
         let targets = header.iter().enumerate().map(|(at, name)| match Some(at) {
             at if at == id => Target::Id,
             at if at == csr => Target::Csr,
-            _ => Target::from_header(name.as_ref().trim()),
+            _ => Target::from_header(&name.as_ref().trim().nfc().collect::<String>()),
         });
         Self(targets.collect())
     }
@@ -181,12 +187,24 @@ impl Columns {
         Ok(custom_fields)
     }
 
-    /// Returns the position of a column that sets the same field as an earlier one.
-    pub(super) fn repeated(&self) -> Option<usize> {
-        let mut seen = BTreeSet::new();
+    /// Returns the positions of two columns that set the same field.
+    pub(super) fn repeated(&self) -> Option<[usize; 2]> {
+        let mut seen = BTreeMap::new();
         self.0
             .iter()
-            .position(|target| *target != Target::Unnamed && !seen.insert(target))
+            .enumerate()
+            .filter(|(_, target)| **target != Target::Unnamed)
+            .find_map(|(at, target)| Some([seen.insert(target, at)?, at]))
+    }
+
+    /// Warns of a group name with a comma, which may be meant as two names.
+    pub fn group_warning(&self, line: usize, cells: &[String]) -> Option<String> {
+        let text = clean(self.cell(&Target::Groups, cells)?);
+        let name = group_names(&text).find(|name| name.contains(','))?;
+        Some(format!(
+            "Warning: `{}` in line {line} is read as one group. Separate several groups with spaces or semicolons.",
+            excerpt(name)
+        ))
     }
 
     /// Returns the position of a value that has no header.
@@ -228,13 +246,12 @@ impl Columns {
             .zip(cells)
             .filter(|(_, cell)| !cell.is_empty())
         {
-            // A no-break space would create a second site that looks like the first.
-            let text = cell.replace(['\u{a0}', '\u{202f}', '\n', '\t'], " ");
+            let text = clean(cell);
             match target {
                 Target::Text(field) => patch.set(field, text.into()),
                 Target::Location(field) => patch.set_in("location", field, text.into()),
                 Target::Entry(map, name) => patch.set_in(map, name, text.into()),
-                Target::Groups => patch.set("groups", groups(&text)),
+                Target::Groups => patch.set("groups", group_names(&text).collect()),
                 Target::Maintenance => patch.set("maintenance", flag(&text)?.into()),
                 Target::Tags => patch.set_tags(&text),
                 Target::Id
@@ -299,12 +316,22 @@ impl Patch {
     }
 }
 
+/// A no-break space or a decomposed accent would create a second site that looks like the first.
+fn clean(cell: &str) -> String {
+    let text = cell.replace(['\u{a0}', '\u{202f}', '\n', '\t'], " ");
+    if text.is_ascii() {
+        text
+    } else {
+        text.as_str().nfc().collect()
+    }
+}
+
 /// A name can contain a comma, so a comma separates names only before a space.
-fn groups(text: &str) -> Value {
+fn group_names(text: &str) -> impl Iterator<Item = &str> {
     let names = text
         .split([' ', ';', '|'])
         .map(|name| name.trim_end_matches(','));
-    names.filter(|name| !name.is_empty()).collect()
+    names.filter(|name| !name.is_empty())
 }
 
 /// Excel writes booleans in the user's language.

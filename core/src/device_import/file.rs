@@ -4,7 +4,10 @@ use std::{borrow::Cow, collections::BTreeMap, iter};
 
 use bytes::Bytes;
 
-use super::{CERTAIN_ID_HEADERS, Columns, ID_HEADERS, excerpt, find_header};
+use super::{
+    CERTAIN_ID_HEADERS, CSR_HEADERS, Columns, ID_HEADERS, columns::AMBIGUOUS_CSR_HEADERS, excerpt,
+    find_header,
+};
 use crate::{
     ids::DeviceId,
     spreadsheet::{Cursor, Row, Sheet},
@@ -17,6 +20,8 @@ const ROWS_MAX: usize = 250_000;
 const ROW_BYTES_MAX: usize = 64 << 10;
 const TITLE_ROWS_MAX: usize = 10;
 const PEM_LINES_MAX: usize = 64;
+/// Less than the shortest CSR in Base64.
+const CSR_BYTES_MIN: usize = 128;
 const SUMMARY_LABELS: [&str; 6] = ["total", "totals", "subtotal", "sum", "summe", "gesamt"];
 
 /// Whether an ID is the label of the summary row that spreadsheets put below a table.
@@ -65,12 +70,22 @@ impl DeviceFile {
         let mut cursor = Cursor::default();
         let header = read_header(&sheet, &mut cursor, &mut notes)?;
 
-        let mut columns = Columns::new(&header);
+        let mut columns = Columns::with_csr(&header, find_csr_column(&sheet, cursor, &header));
         let custom_fields = columns.keep_unknown()?;
-        if let Some(name) = columns.repeated().and_then(|index| header.get(index)) {
+        let header_at = |index: usize| excerpt(header.get(index).map_or("", String::as_str));
+        if let Some(positions) = columns.repeated() {
+            let [first, second] = positions.map(header_at);
             return Err(format!(
-                "the header has two columns for `{}`: remove or rename one",
-                excerpt(name)
+                "the two columns `{first}` and `{second}` set the same field: remove or rename one"
+            ));
+        }
+
+        if find_header(&header, &["id"]).is_none()
+            && let Some(index) = find_header(&header, &ID_HEADERS)
+        {
+            notes.push(format!(
+                "Device IDs are read from the column `{}`. To use another column, name it `id`.",
+                header_at(index)
             ));
         }
         if !custom_fields.is_empty() {
@@ -104,6 +119,7 @@ impl DeviceFile {
     fn count_rows(&mut self) -> Result<(), String> {
         let has_break = |cell: &String| cell.contains('\n') && !cell.starts_with("-----BEGIN");
         let mut first_break = None;
+        let mut group_warning = None;
         while let Some(row) = self.next_row() {
             self.total += 1;
             if self.total > ROWS_MAX {
@@ -114,6 +130,11 @@ impl DeviceFile {
             {
                 self.first_id = excerpt(self.columns.id(cells));
             }
+            if group_warning.is_none()
+                && let Some(cells) = &row.cells
+            {
+                group_warning = self.columns.group_warning(row.line, cells);
+            }
             if first_break.is_none() && row.cells.iter().flatten().any(has_break) {
                 first_break = Some(row.line);
             }
@@ -122,6 +143,7 @@ impl DeviceFile {
         if self.total == 0 {
             return Err("the file has no devices".to_owned());
         }
+        self.notes.extend(group_warning);
         self.notes.extend(first_break.map(|line| {
             format!("Line breaks in quoted cells become spaces, first in line {line}.")
         }));
@@ -205,6 +227,27 @@ impl Iterator for DeviceFile {
         };
         Some(DeviceRow { line, id, content })
     }
+}
+
+/// Accepts an ambiguous header only above PEM or DER in Base64. Any PEM counts, so that a private
+/// key does not become an attribute.
+fn find_csr_column(sheet: &Sheet, start: Cursor, header: &[String]) -> Option<usize> {
+    let is_encoded = |cell: &String| {
+        cell.contains("-----BEGIN")
+            || cell.starts_with('M') && cell.split(' ').any(|word| word.len() >= CSR_BYTES_MIN)
+    };
+    let has_csr = |index: usize| {
+        let mut cursor = start;
+        let rows = iter::from_fn(move || sheet.next_row(&mut cursor, header.len()));
+        rows.take(ROWS_MAX)
+            .filter_map(|row| row.cells)
+            .any(|cells| cells.get(index).is_some_and(is_encoded))
+    };
+
+    CSR_HEADERS.into_iter().find_map(|name| {
+        find_header(header, &[name])
+            .filter(|index| !AMBIGUOUS_CSR_HEADERS.contains(&name) || has_csr(*index))
+    })
 }
 
 fn has_cut_pem(cells: &[String]) -> bool {

@@ -82,6 +82,7 @@ fn an_unusable_file_is_rejected_with_its_cause() {
         ("a,hq\n", "no `id` column"),
         ("Kamera\ncam-1\n", "no `id` column"),
         ("id,site,Site\na,b,c", "two columns"),
+        ("id,Site ID,Site Name\na,b,c", "`Site ID` and `Site Name`"),
         ("PK\x03\x04", "workbook"),
     ] {
         let error = DeviceFile::new(text.as_bytes()).unwrap_err();
@@ -102,4 +103,37 @@ fn reading_takes_linear_work_and_keeps_no_parsed_rows() {
     });
     assert!(large.bytes_total < 11 * small.bytes_total, "{large:?}");
     assert!(large.bytes_max < 5000 * 200, "{large:?}");
+}
+
+#[test]
+fn a_guess_gets_a_note() {
+    let notes = |text: &str| DeviceFile::new(text.as_bytes()).unwrap().notes.concat();
+    assert_eq!(notes("ID,groups\na,\"x, y\""), "");
+    assert!(notes("id,groups\na,x\nb,\"x,y\"").contains("`x,y` in line 3"));
+    assert!(notes("Name,Serial Number,Type\nLobby,1,door").contains("column `Name`"));
+    assert!(notes("Client ID,Device Name\nACME,a").contains("column `Client ID`"));
+}
+
+#[test]
+fn an_ambiguous_column_is_an_attribute_unless_it_has_a_csr() {
+    for csr in [
+        "-----BEGIN X----- MIIB -----END X-----".to_owned(),
+        "MIIB".repeat(50),
+    ] {
+        let text = format!("id,Request,PEM\na,TICKET-7,\nb,,{csr}");
+        assert_eq!(
+            first_patch(text.as_bytes()),
+            json!({"attributes": {"Request": "TICKET-7"}})
+        );
+        let row = DeviceFile::new(text.as_bytes()).unwrap().nth(1).unwrap();
+        assert_eq!(row.content.unwrap().csr, Some(csr));
+    }
+}
+
+#[test]
+fn decomposed_accents_are_composed() {
+    assert_eq!(
+        first_patch("id,site,Tu\u{308}r\na,Zu\u{308}rich,1".as_bytes()),
+        json!({"site": "Zürich", "tags": {"Tür": "1"}})
+    );
 }

@@ -178,6 +178,7 @@ fn read_table<'a>(
         ));
     }
 
+    let mut has_warned = false;
     let rows = records.map(|record| {
         let cells: Vec<_> = record
             .fields()
@@ -185,6 +186,11 @@ fn read_table<'a>(
             .map(str::trim)
             .map(unescape_formulas)
             .collect();
+        if !has_warned && let Some(warning) = fields.group_warning(record.line, &cells) {
+            print_error(warning);
+            has_warned = true;
+        }
+
         let patch =
             Some(fields.patch(&cells)).filter(|patch| !matches!(patch.as_deref(), Ok("{}")));
         (
