@@ -9,7 +9,7 @@ use umbel_core::{
     ids::ClientId,
     json::Json,
     profiles::{CONNECTED, Interpretation},
-    streams::NotStored,
+    streams::{NotStored, SinkPort},
     supervision::critical,
 };
 
@@ -75,7 +75,7 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
 }
 
 /// Returns `None` if the job has no meaning for presence.
-fn relayed_message(job: &Job) -> Option<RelayedMessage> {
+fn relayed_message(job: &Job, sinks: Option<&Arc<dyn SinkPort>>) -> Option<RelayedMessage> {
     let message = job.message.as_ref()?;
     let clears_retained = message.retain && message.payload.is_empty();
     let signal = match job.interpretation.presence {
@@ -95,8 +95,13 @@ fn relayed_message(job: &Job) -> Option<RelayedMessage> {
     let is_bridged = relay.as_ref().is_some_and(|relay| relay.epoch.is_none());
     let status_device = job.profile.relay.status_device.clone();
     let is_status_device = status_device.as_ref() == Some(&job.device);
+    let is_mapped = relay
+        .as_ref()
+        .filter(|_| is_bridged)
+        .and_then(|relay| sinks?.bridge_maps_to(&relay.client, &message.topic));
 
     Some(RelayedMessage {
+        bridged_topic: (is_mapped == Some(true)).then(|| message.topic.as_str().into()),
         relay,
         is_persistent: job.profile.relay.is_persistent,
         status_device: status_device
@@ -149,7 +154,7 @@ impl FleetRouter {
     }
 
     pub(super) async fn record_relayed(&self, job: &Job) -> Result<(), JobError> {
-        let Some(message) = relayed_message(job) else {
+        let Some(message) = relayed_message(job, self.0.sinks.get()) else {
             return Ok(());
         };
         let device = job.device.clone();

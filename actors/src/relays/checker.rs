@@ -88,7 +88,9 @@ impl Checker {
         let statuses = self.statuses(&watches).await?;
         let mut updates = Vec::new();
         for watch in &watches {
-            if let Some(status) = combined_status(watch, &statuses)
+            if let Some(status) = self
+                .unmapped_status(watch)
+                .or_else(|| combined_status(watch, &statuses))
                 && watch.transition(status).is_some()
             {
                 for device in index.devices(watch, UPDATES_MAX - updates.len()) {
@@ -109,6 +111,14 @@ impl Checker {
         Ok(Next::After(interval))
     }
 
+    /// Reports a bridge as gone if it no longer receives the topic of the watch.
+    fn unmapped_status(&self, watch: &RelayWatch) -> Option<RelayStatus> {
+        let topic = watch.bridged_topic.as_deref()?;
+        let sinks = self.router.sinks.get()?;
+        let is_mapped = sinks.bridge_maps_to(&watch.relay.client, topic)?;
+        (!is_mapped).then_some(RelayStatus::GONE)
+    }
+
     /// Omits a relay whose shard has no owner, so its devices keep their presence.
     async fn statuses(
         &self,
@@ -125,6 +135,12 @@ impl Checker {
             for relay in std::iter::once(watch.relay.clone()).chain(status_device(watch)) {
                 list.push((shard_of(&self.router.fleet, &relay), relay));
             }
+        }
+
+        // Each device behind a bridge has its own watch.
+        for list in [&mut relays, &mut offline_relays] {
+            list.sort_unstable();
+            list.dedup();
         }
 
         let mut shards: Vec<_> = relays

@@ -163,7 +163,11 @@ async fn a_daily_heartbeat_expires_after_three_days() {
     net.wait_for_presence(1, PLUG, Presence::Offline).await;
 }
 
-struct Bridge(AtomicBool);
+#[derive(Default)]
+struct Bridge {
+    is_down: AtomicBool,
+    is_unmapped: AtomicBool,
+}
 
 impl SinkPort for Bridge {
     fn offer(&self, _: StreamOutput<'_>) -> Option<SpoolFuture> {
@@ -175,31 +179,34 @@ impl SinkPort for Bridge {
     }
 
     fn is_bridge_connected(&self, _: &ClientId) -> Option<bool> {
-        Some(self.0.load(Ordering::SeqCst))
+        Some(!self.is_down.load(Ordering::SeqCst))
+    }
+
+    fn bridge_maps_to(&self, _: &ClientId, topic: &str) -> Option<bool> {
+        Some(!(topic.ends_with("/availability") && self.is_unmapped.load(Ordering::SeqCst)))
     }
 }
 
 #[tokio::test]
-async fn devices_follow_a_bridge_to_another_broker() {
+async fn devices_follow_the_connection_and_the_mappings_of_a_bridge() {
     let net = cluster(None).await;
-    let bridge = Arc::new(Bridge(AtomicBool::new(true)));
+    let bridge = Arc::new(Bridge::default());
     net.router(3)
         .attach_sinks(Arc::clone(&bridge) as Arc<dyn SinkPort>);
     announce(&net, "$bridge/home", SessionEpoch::default()).await;
 
-    for presence in [Presence::Offline, Presence::Online] {
-        bridge
-            .0
-            .store(presence == Presence::Online, Ordering::SeqCst);
-        net.wait_for_presence(1, PLUG, presence).await;
+    for fault in [&bridge.is_down, &bridge.is_unmapped] {
+        for presence in [Presence::Offline, Presence::Online] {
+            fault.store(presence == Presence::Offline, Ordering::SeqCst);
+            net.wait_for_presence(1, PLUG, presence).await;
+        }
     }
 }
 
 #[tokio::test]
 async fn devices_behind_another_broker_follow_their_status_device() {
     let net = cluster(None).await;
-    net.router(3)
-        .attach_sinks(Arc::new(Bridge(AtomicBool::new(true))));
+    net.router(3).attach_sinks(Arc::new(Bridge::default()));
     let epoch = SessionEpoch::default();
     announce(&net, "$bridge/home", epoch).await;
 
@@ -297,6 +304,7 @@ fn relay_rpc_encoding_is_stable() {
             principal: "p".to_owned(),
             is_persistent: false,
             status_device: None,
+            bridged_topic: None,
         },
     };
     let check = CheckRelays {
@@ -306,7 +314,7 @@ fn relay_rpc_encoding_is_stable() {
     let statuses = vec![(relay, RelayStatus::GONE)];
     assert_eq!(
         hex(&HeartbeatRequest::Relayed(record)),
-        "030164010172010501010001700000"
+        "03016401017201050101000170000000"
     );
     assert_eq!(hex(&HeartbeatRequest::CheckRelays(check)), "04010172010500");
     assert_eq!(hex(&HeartbeatResponse::Relayed(true)), "0301");

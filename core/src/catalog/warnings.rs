@@ -5,7 +5,7 @@ use crate::{
     events,
     ids::Name,
     json::Json,
-    rules::Rule,
+    rules::{Action, Rule},
     sinks::{Sink, Target},
     streams::{F2_SENSORS, HEARTBEATS, STREAM_PREFIX, TELEMETRY},
 };
@@ -14,7 +14,13 @@ impl Catalog {
     /// Explains why a sink or a rule has no effect. The resource need not be stored.
     pub fn warning(&self, kind: Kind, name: &Name, resource: &Resource) -> Option<String> {
         if kind == Kind::Rule {
-            return Rule::from_spec(&resource.user_spec()).ok()?.warning();
+            let rule = Rule::from_spec(&resource.user_spec()).ok()?;
+            return rule.warning().or_else(|| {
+                let mut actions = rule.actions.iter().chain(&rule.error_action);
+                let cause =
+                    actions.find_map(|action| self.check_rule_action(action, None).err())?;
+                Some(format!("An action always fails, because {cause}."))
+            });
         }
         if kind != Kind::Sink {
             return None;
@@ -33,6 +39,20 @@ impl Catalog {
         (!self.feeds(name, &sink)).then(|| {
             format!("The sink has no input, so it delivers nothing. {remedy} in an action of an enabled rule.")
         })
+    }
+
+    /// Fails if the action's sink cannot take a result. `topic` is `None` if it is not known yet.
+    pub fn check_rule_action(&self, action: &Action, topic: Option<&str>) -> Result<(), String> {
+        let Some(name) = &action.sink else {
+            return Ok(());
+        };
+        let resource = self
+            .get(Kind::Sink, name)
+            .ok_or_else(|| format!("the sink `{name}` does not exist"))?;
+        Sink::from_resource(resource)
+            .map_err(|error| error.detail)
+            .and_then(|sink| sink.check_action(action.resource.as_deref(), topic))
+            .map_err(|cause| format!("the sink `{name}` cannot deliver the result: {cause}"))
     }
 
     fn feeds(&self, name: &Name, sink: &Sink) -> bool {

@@ -3,7 +3,7 @@
 //! The record stores the last announcement and the connection that relayed it. The shard owner
 //! compares that connection with the relay's own record, so a new owner needs no other state.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -80,6 +80,8 @@ pub struct RelayedMessage {
     pub is_persistent: bool,
     /// The device that represents a publisher behind another broker.
     pub status_device: Option<ClientId>,
+    /// The topic of a message that a bridge has received.
+    pub bridged_topic: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +116,8 @@ pub struct RelayState {
     fallback: Option<Fallback>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     status_device: Option<ClientId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bridged_topic: Option<Arc<str>>,
 }
 
 impl RelayState {
@@ -206,6 +210,8 @@ pub struct RelayWatch {
     /// A later connection of the relay continues the announcement.
     is_resumable: bool,
     pub presence: Presence,
+    /// A bridge counts as down while it has no mapping for this topic.
+    pub bridged_topic: Option<Arc<str>>,
 }
 
 impl RelayWatch {
@@ -240,6 +246,7 @@ impl DeviceRecord {
             status_device: state.status_device.clone(),
             is_resumable,
             presence: self.presence,
+            bridged_topic: state.bridged_topic.clone(),
         })
     }
 
@@ -351,6 +358,14 @@ fn next_state(
         },
     };
 
+    // Keeping the topic that began the presence saves a write for each message on another topic.
+    let continues = is_same_client && record.presence == Presence::Online && announced == previous;
+    let bridged_topic = stored
+        .filter(|_| continues)
+        .and_then(|stored| stored.bridged_topic.clone())
+        .or_else(|| message.bridged_topic.clone())
+        .filter(|_| relay.is_some());
+
     let fallback = stored.and_then(|stored| stored.fallback.clone());
     let is_candidate = matches!(fallback, Some(Fallback::Candidate(_)));
     Some(RelayState {
@@ -359,6 +374,7 @@ fn next_state(
         timeout: message.timeout,
         fallback: fallback.filter(|_| is_candidate && announced == Announced::Nothing),
         status_device: message.status_device.clone(),
+        bridged_topic,
     })
 }
 

@@ -42,6 +42,25 @@ impl Sink {
             && (is_named_by_stream || is_default || self.streams.iter().any(matches_stream))
     }
 
+    /// Fails if the sink cannot take the result of a rule action. `topic` is `None` if it is not known yet.
+    pub fn check_action(&self, resource: Option<&str>, topic: Option<&str>) -> Result<(), String> {
+        match &self.target {
+            Target::Webhook(webhook) => webhook
+                .aws()
+                .map_or(Ok(()), |target| target.select_resource(resource).map(drop)),
+            Target::Mqtt(bridge) => match topic {
+                Some(topic) if Mapping::apply(&bridge.outbound, topic).is_none() => Err(format!(
+                    "no `out` mapping of the bridge matches the topic `{topic}`"
+                )),
+                None if bridge.outbound.is_empty() => {
+                    Err("the bridge has no `out` mapping".to_owned())
+                },
+                Some(_) | None => Ok(()),
+            },
+            Target::Kafka(_) | Target::Postgres(_) => Ok(()),
+        }
+    }
+
     /// Whether the sink receives messages published to `topic`.
     pub fn accepts_topic(&self, topic: &str) -> bool {
         self.topics.iter().any(|filter| filter.matches(topic))
@@ -240,6 +259,27 @@ pub struct AwsTarget {
     pub session_token: Option<SecretText>,
 }
 
+impl AwsTarget {
+    /// Returns the function or queue that receives the results of a rule action.
+    pub fn select_resource<'a>(
+        &'a self,
+        action_resource: Option<&'a str>,
+    ) -> Result<&'a str, String> {
+        match (self.resource.as_deref(), action_resource) {
+            (Some(allowed), Some(other)) if allowed != other => Err(format!(
+                "the sink calls only its own `resource`, not `{other}`"
+            )),
+            (Some(resource), _) | (None, Some(resource)) => {
+                self.service
+                    .check_resource(resource)
+                    .map_err(|cause| format!("`{resource}` {cause}"))?;
+                Ok(resource)
+            },
+            (None, None) => Err("set `resource` in the sink or in the rule's action".to_owned()),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AwsService {
     Lambda,
@@ -247,6 +287,23 @@ pub enum AwsService {
 }
 
 impl AwsService {
+    pub(super) fn check_resource(self, resource: &str) -> Result<(), &'static str> {
+        let is_fifo = matches!(
+            resource.trim_end_matches('/').rsplit_once('.'),
+            Some((_, "fifo"))
+        );
+        match self {
+            Self::Sqs if !resource.contains("://") => {
+                Err("must be the URL of a queue, not its name or ARN")
+            },
+            Self::Sqs if is_fifo => Err("must be a standard queue, not a FIFO queue"),
+            Self::Lambda if resource.contains("://") => {
+                Err("must be the name or ARN of a function, not a URL")
+            },
+            Self::Lambda | Self::Sqs => Ok(()),
+        }
+    }
+
     /// The name in host names and signatures.
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -32,6 +32,13 @@ impl Mapping {
         (is_allowed && check_name(&mapped, &Limits::default()).is_ok()).then_some(mapped)
     }
 
+    /// Whether a topic of the source broker maps to this topic.
+    pub fn produces(&self, topic: &str) -> bool {
+        topic
+            .strip_prefix(&self.prefix)
+            .is_some_and(|rest| self.filter.matches(&format!("{}{rest}", self.strip)))
+    }
+
     pub(super) fn rename(&self, topic: &str) -> Option<String> {
         let rest = topic.strip_prefix(&self.strip)?;
         Some(format!("{}{rest}", self.prefix))
@@ -67,5 +74,16 @@ mod tests {
         assert_eq!(mapped("hub/#", "hub/", "", &from), None);
         let spelt = mapped("hub/$aws/things/#", "hub/", "", &from);
         assert_eq!(spelt.as_deref(), Some(update));
+    }
+
+    #[test]
+    fn a_mapping_produces_only_the_renamed_topics_of_its_filter() {
+        let mapping = Mapping {
+            filter: Filter::parse("a/tele/#", &Limits::default()).unwrap(),
+            strip: "a/".to_owned(),
+            prefix: "b/".to_owned(),
+        };
+        assert!(mapping.produces("b/tele/p"));
+        assert!(!mapping.produces("a/tele/p") && !mapping.produces("b/stat/p"));
     }
 }

@@ -95,6 +95,9 @@ pub trait SinkPort: Send + Sync {
 
     /// Whether the bridge that publishes under this ID receives from its broker. `None` while it connects.
     fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool>;
+
+    /// Whether an `in` mapping of that bridge produces a local topic. `None` if this node does not run the bridge.
+    fn bridge_maps_to(&self, publisher: &ClientId, topic: &str) -> Option<bool>;
 }
 
 /// A report on its way to history.

@@ -24,13 +24,8 @@ pub(crate) const RESOURCE_PROPERTY: &str = "\0resource";
 const TEST_RESOURCE: &str = "umbel-connection-test";
 
 /// Attaches the function or queue of a rule action to its result.
-pub(crate) fn with_resource(
-    target: &AwsTarget,
-    message: &Message,
-    resource: Option<&str>,
-) -> Result<Message, String> {
+pub(crate) fn with_resource(message: &Message, resource: Option<&str>) -> Message {
     let mut message = message.clone();
-    select_resource(target, resource)?;
     if let Some(resource) = resource {
         let property = (RESOURCE_PROPERTY.to_owned(), resource.to_owned());
         message
@@ -39,7 +34,7 @@ pub(crate) fn with_resource(
             .user
             .push(property);
     }
-    Ok(message)
+    message
 }
 
 /// Returns the function or queue that [`with_resource`] attached.
@@ -55,19 +50,6 @@ pub(crate) fn resource_of(record: &Record) -> Option<&str> {
     Some(resource.as_str())
 }
 
-fn select_resource<'a>(
-    target: &'a AwsTarget,
-    action_resource: Option<&'a str>,
-) -> Result<&'a str, String> {
-    match (target.resource.as_deref(), action_resource) {
-        (Some(allowed), Some(other)) if allowed != other => {
-            Err(format!("the sink calls only `{allowed}`, not `{other}`"))
-        },
-        (Some(resource), _) | (None, Some(resource)) => Ok(resource),
-        (None, None) => Err("set `resource` in the sink or in the rule's action".to_owned()),
-    }
-}
-
 pub(crate) struct RequestBuilder<'a> {
     pub(crate) target: &'a AwsTarget,
     pub(crate) endpoint: &'a str,
@@ -80,7 +62,7 @@ impl RequestBuilder<'_> {
         let Body::Message(message) = &record.body else {
             return Err("this sink delivers only the results of rules".to_owned());
         };
-        let resource = select_resource(self.target, resource_of(record))?;
+        let resource = self.target.select_resource(resource_of(record))?;
 
         match self.target.service {
             AwsService::Lambda => self.invoke(resource, "Event", message.payload.clone()),
@@ -254,8 +236,8 @@ pub(crate) fn failure_suffix(
     response: &WebResponse,
 ) -> String {
     let cause = describe_error(response);
-    select_resource(target, resource).map_or_else(
-        |_| format!(" ({cause})"),
+    resource.or(target.resource.as_deref()).map_or_else(
+        || format!(" ({cause})"),
         |name| format!(" ({cause}) for `{name}`"),
     )
 }
@@ -340,12 +322,5 @@ mod tests {
         };
         assert_eq!(describe_error(&response), "KmsDisabled, the request failed");
         assert!(failure_suffix(&target(None), Some("orders"), &response).ends_with("for `orders`"));
-    }
-
-    #[test]
-    fn an_action_cannot_replace_the_resource_of_its_sink() {
-        assert_eq!(select_resource(&target(Some("a")), None), Ok("a"));
-        assert_eq!(select_resource(&target(None), Some("b")), Ok("b"));
-        assert!(select_resource(&target(Some("a")), Some("b")).is_err());
     }
 }

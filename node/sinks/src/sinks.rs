@@ -415,14 +415,7 @@ impl Sinks {
         let running = sinks
             .get(sink)
             .ok_or("the sink is not running on this node")?;
-        if let Target::Mqtt(bridge) = &running.sink.target
-            && umbel_core::sinks::Mapping::apply(&bridge.outbound, &message.topic).is_none()
-        {
-            return Err(format!(
-                "no `out` mapping of the bridge matches the topic `{}`",
-                message.topic
-            ));
-        }
+        running.sink.check_action(resource, Some(&message.topic))?;
 
         let receipt = if matches!(running.sink.target, Target::Postgres(_)) {
             let report = crate::rule_result::to_report(rule, message)?;
@@ -430,9 +423,9 @@ impl Sinks {
                 .queue
                 .push(|out| put_report(out, id, &message.topic, &report, None))
         } else if let Target::Webhook(webhook) = &running.sink.target
-            && let Some(target) = webhook.aws()
+            && webhook.aws().is_some()
         {
-            let addressed = aws::with_resource(target, message, resource)?;
+            let addressed = aws::with_resource(message, resource);
             running.queue.push(|out| put_message(out, id, &addressed))
         } else {
             running.queue.push(|out| put_message(out, id, message))
@@ -442,6 +435,17 @@ impl Sinks {
 }
 
 impl SinkPort for Sinks {
+    fn bridge_maps_to(&self, publisher: &ClientId, topic: &str) -> Option<bool> {
+        let sinks = self.running.read();
+        let (_, running) = sinks
+            .iter()
+            .find(|(name, _)| bridge::publishes_as(name, publisher))?;
+        let Target::Mqtt(target) = &running.sink.target else {
+            return None;
+        };
+        Some(target.inbound.iter().any(|mapping| mapping.produces(topic)))
+    }
+
     fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool> {
         let sinks = self.running.read();
         if sinks.is_empty() && !self.folders.lock().is_empty() {

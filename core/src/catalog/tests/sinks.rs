@@ -362,3 +362,42 @@ fn a_sink_without_input_has_a_warning() {
         assert_eq!(warning.is_some(), warns, "{spec} {rule}");
     }
 }
+
+#[test]
+fn a_rule_whose_sink_cannot_deliver_has_a_warning() {
+    let aws = |kind: &str, more: &str| {
+        format!(
+            r#"{{"type":"{kind}","region":"eu-west-1","access_key_id":"a","secret_access_key":"b"{more}}}"#
+        )
+    };
+    let function = r#","resource":"f""#;
+    let queue = r#","resource":"https://q/1/a""#;
+    let fifo = r#","resource":"https://q/1/a.fifo""#;
+    let bridge = r#"{"type":"mqtt","url":"mqtt://localhost","in":[{"filter":"a"}]}"#;
+    let rejection = Fixture::default()
+        .put(Kind::Sink, "s", &aws("sqs", fifo))
+        .err();
+    assert!(format!("{rejection:?}").contains("FIFO"));
+
+    for (spec, resource, expected) in [
+        (aws("lambda", function), "", "no warning"),
+        (aws("sqs", ""), queue, "no warning"),
+        (aws("lambda", ""), "", "set `resource`"),
+        (aws("lambda", function), r#","resource":"g""#, "not `g`"),
+        (aws("lambda", ""), queue, "not a URL"),
+        (aws("sqs", ""), fifo, "FIFO"),
+        (aws("sqs", ""), function, "URL of a queue"),
+        (bridge.to_owned(), "", "no `out` mapping"),
+    ] {
+        let mut world = Fixture::default();
+        world.put(Kind::Sink, "s", &spec).unwrap();
+        let rule =
+            format!(r#"{{"sql":"SELECT *","actions":[{{"type":"sink","sink":"s"{resource}}}]}}"#);
+        world.put(Kind::Rule, "r", &rule).unwrap();
+
+        let stored = world.catalog.get(Kind::Rule, &name("r")).unwrap();
+        let warning = world.catalog.warning(Kind::Rule, &name("r"), stored);
+        let warning = warning.as_deref().unwrap_or("no warning");
+        assert!(warning.contains(expected), "{rule}: {warning}");
+    }
+}

@@ -21,6 +21,7 @@ fn relayed(client: &str, epoch: u64, signal: Signal) -> RelayedMessage {
         principal: client.to_owned(),
         is_persistent: false,
         status_device: None,
+        bridged_topic: None,
     }
 }
 

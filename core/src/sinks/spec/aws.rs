@@ -25,15 +25,10 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
     }
 
     let resource = read_ascii_secret(spec, "resource")?;
-    if service == AwsService::Sqs
-        && resource
-            .as_ref()
-            .is_some_and(|queue| !queue.contains("://"))
-    {
-        return Err(spec.error(
-            "resource",
-            "must be the URL of a queue, not its name or ARN",
-        ));
+    if let Some(resource) = &resource {
+        service
+            .check_resource(resource)
+            .map_err(|cause| spec.error("resource", cause))?;
     }
 
     let target = AwsTarget {

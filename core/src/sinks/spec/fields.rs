@@ -68,7 +68,8 @@ pub(crate) const SINK: ObjectSchema = ObjectSchema {
             .primary()
             .destination()
             .doc(
-                "For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. \
+                "For `postgres`: `postgres://host:port/database`. For `webhook`: the endpoint \
+                 that receives a POST for each record, like `https://host/path`. \
                  For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that \
                  replaces the one of the region.",
             ),

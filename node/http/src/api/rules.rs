@@ -222,6 +222,14 @@ async fn test(
 
 fn describe_action(context: &Context, action: &Action, target: &Target) -> String {
     let topic = &target.topic;
+    let check = context
+        .services
+        .catalog
+        .read(|catalog| catalog.check_rule_action(action, Some(topic)));
+    if let Err(error) = check {
+        return format!("the action fails: {error}");
+    }
+
     let effect = match &action.sink {
         None => format!("republish to {topic}"),
         Some(sink) => format!("send to the sink {sink} with the topic {topic}"),

@@ -280,3 +280,14 @@ async fn a_rule_test_gets_503_while_the_queue_is_full() {
     drop(queue);
     assert_eq!(test().await, 200);
 }
+
+#[tokio::test]
+async fn a_rule_test_checks_the_sink_of_an_action() {
+    let api = Api::new().await;
+    let body = r#"{"spec":{"sql":"SELECT *","actions":[{"type":"sink","sink":"s"}]},"topic":"a","payload":"{}"}"#;
+    let response = api.send("POST", "/api/v1/rule-tests", &[JSON], body).await;
+    assert_eq!(
+        response.json()["details"][0],
+        "the action fails: the sink `s` does not exist"
+    );
+}
