@@ -153,7 +153,8 @@ impl ClusterService {
                     since.rfc3339()
                 ),
                 Some(_) => format!("the last complete backup is from {}", since.rfc3339()),
-                None if schedule.is_some() => "no complete backup was found".to_owned(),
+                None if overdue => "no complete backup was found".to_owned(),
+                None if schedule.is_some() => "waiting for the first scheduled backup".to_owned(),
                 None => "no backups are scheduled".to_owned(),
             };
             if let Some(error) = &error {

@@ -45,7 +45,8 @@ const DEVICES_WITH_HISTORY: usize = 240;
 /// Returns the banner line for the demo fleet.
 pub(super) fn startup_message(devices: usize) -> String {
     format!(
-        "Demo fleet: {devices} devices at {} sites. Some fail on purpose: the site {} has no uplink for most of each hour.",
+        "Demo fleet: {} devices, {devices} of them at {} sites. Some fail on purpose: the site {} has no uplink for most of each hour.",
+        devices + zigbee::DEVICES,
         SITES.len(),
         OUTAGE_SITE.name
     )

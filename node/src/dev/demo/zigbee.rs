@@ -9,6 +9,8 @@ use umbel_ctl::commands::{client::Client, profiles::documents};
 
 use super::{RETRY_AFTER, create_if_missing};
 
+/// The client, the status device of the bridge, and the plug.
+pub(super) const DEVICES: usize = 3;
 const PROFILE: &str = "zigbee2mqtt";
 const CLIENT_ID: &str = "zb-demo-host";
 const PLUG_TOPIC: &str = "zigbee2mqtt/demo-plug";

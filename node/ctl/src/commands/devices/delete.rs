@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::{DEVICES, args::DeleteArgs, path};
+use super::{DEVICES, args::DeleteArgs, erase, path};
 use crate::{
     commands::{
         CommandOutput,
@@ -32,7 +32,8 @@ pub(super) async fn run(
 ) -> Result<CommandOutput, CommandError> {
     if let [id] = args.ids.as_slice() {
         delete(client, id, args, 0).await?;
-        return Ok(stderr_output(format!("{id} is deleted\n")));
+        let note = Box::pin(erasure_note(client, args, id)).await;
+        return Ok(stderr_output(format!("{id} is deleted\n{note}")));
     }
 
     let ids = Vec::from_iter(select(client, args).await?);
@@ -52,9 +53,14 @@ pub(super) async fn run(
             why: "no device matches the query".to_owned(),
         });
     }
+    let erasure = if args.history {
+        " and erases the history"
+    } else {
+        ""
+    };
     confirm(
         style,
-        &format!("This deletes {devices}. It cannot be undone."),
+        &format!("This deletes {devices}{erasure}. It cannot be undone."),
     )?;
 
     let mut progress = Progress::start();
@@ -81,8 +87,13 @@ pub(super) async fn run(
         progress.update(format_args!("deleted {deleted} of {devices}"));
     }
 
-    if errors.is_empty() {
-        return Ok(result("deleted"));
+    if errors.is_empty()
+        && let Some(last) = ids.last()
+    {
+        return Ok(CommandOutput {
+            stderr: Box::pin(erasure_note(client, args, last)).await,
+            ..result("deleted")
+        });
     }
     let message = format!("deleted only {deleted} of {devices}\n{}", errors.join("\n"));
     Err(CommandError::Partial {
@@ -90,6 +101,21 @@ pub(super) async fn run(
         status,
         refused: message,
     })
+}
+
+async fn erasure_note(client: &Client, args: &DeleteArgs, id: &str) -> String {
+    if !args.history {
+        return String::new();
+    }
+    let sites = erase::sites_note(client, id).await;
+    let place = if sites.is_empty() {
+        ""
+    } else {
+        " in this cluster"
+    };
+    format!(
+        "the history is erased{place}: `umbel ctl device erase-history {id} --status` shows its removal from disk\n{sites}"
+    )
 }
 
 /// Resolves a query once, so that only the devices that the user confirmed are deleted.
@@ -151,5 +177,16 @@ async fn delete(
             status => return Err(CommandError::from_response(status, &reply.body)),
         }
         tokio::time::sleep(reply.retry_after.unwrap_or(RETRY_PAUSE)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::erasure_note;
+
+    #[test]
+    fn only_an_erasure_names_its_status_command() {
+        assert!(erasure_note(true, "oven").contains("erase-history oven --status"));
+        assert_eq!(erasure_note(false, "oven"), "");
     }
 }
