@@ -45,6 +45,10 @@ pub enum FeedError {
         "the change log is off: it needs release 0.4 and `changes.enabled = true` on all nodes"
     )]
     Off,
+    #[error(
+        "the change feed cannot follow your device scope, because it depends on presence or on values that devices can report: use a scope on id, type, site, region, tags, attributes or static groups"
+    )]
+    UnsupportedScope,
     #[error(transparent)]
     Refused(#[from] Refused),
 }
@@ -124,6 +128,9 @@ impl ChangeLog {
         let shards = self.shards();
         if cursor.shards() != shards.len() {
             return Err(FeedError::Foreign);
+        }
+        if !scope.is_replayable() {
+            return Err(FeedError::UnsupportedScope);
         }
 
         let mut page = ChangePage {

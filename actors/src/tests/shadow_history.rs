@@ -14,7 +14,7 @@ use umbel_core::{
     device::{Attributes, Change, DeviceRecord, Kind},
     ids::Name,
     json::{Json, members},
-    query::Query,
+    query::{Query, QueryableDevice},
     shadow::{self, Limits, Origin, Request, Shadow, ShadowKind, Verb},
     time::Timestamp,
 };
@@ -282,7 +282,11 @@ async fn a_scoped_reader_sees_only_the_values_that_it_replaced_from_before_a_mov
     let visible = async |reader: &str| {
         let mut history = history(&world.router).await;
         history.restrict(
-            &client("d"),
+            QueryableDevice {
+                id: "d",
+                record: &world.view("d").record,
+                flapping: false,
+            },
             &AccessScope::Devices(Query::parse("site:b").unwrap()),
             Some(&Author::new(AuthorKind::App, reader)),
         );

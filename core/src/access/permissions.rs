@@ -204,6 +204,13 @@ impl Permissions {
         self.scopes().next().is_some()
     }
 
+    /// Whether the caller has a device scope, and no role with such a scope can grant this permission.
+    pub fn is_excluded_by_scope(&self, area: Area, verb: Verb) -> bool {
+        self.scopes().any(|(_, devices)| {
+            AccessScope::for_device_scope(area, verb, devices) == AccessScope::Nothing
+        })
+    }
+
     /// Whether no write of a device's record can be refused, so that the record need not be read first.
     pub fn manages_all_devices(&self) -> bool {
         let certificates = self.scope(Area::Certificates, Verb::Write);

@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Author, AuthorKind, Registration, visibility::covers};
+use super::{Author, AuthorKind, Registration};
 use crate::{
     access::AccessScope,
     contracts::Violation,
     device::{DeviceRecord, Kind},
-    ids::ClientId,
     json::{Json, JsonObject, apply_merge_patch, difference, escape_token, members},
+    query::QueryableDevice,
     shadow::{self, Node, Object, Patch, Section, Shadow},
     time::Timestamp,
 };
@@ -124,15 +124,28 @@ impl History {
     ///
     /// The next change may have wiped a previous customer's values. Only its author, who could read
     /// them, sees the state before it.
-    pub fn restrict(&mut self, client: &ClientId, scope: &AccessScope, reader: Option<&Author>) {
+    ///
+    /// An entry stores no presence, so that of the `current` device applies.
+    pub fn restrict(
+        &mut self,
+        current: QueryableDevice<'_>,
+        scope: &AccessScope,
+        reader: Option<&Author>,
+    ) {
         let is_outside = |entry: &Entry| {
+            let AccessScope::Devices(selector) = scope else {
+                return *scope == AccessScope::Nothing;
+            };
             entry.registration.as_ref().is_some_and(|registration| {
-                let device = DeviceRecord {
+                let record = DeviceRecord {
                     listed: registration.is_listed,
                     attributes: registration.attributes.clone(),
-                    ..DeviceRecord::new(Kind::Device, entry.edit.at)
+                    ..current.record.clone()
                 };
-                !covers(scope, client, Some(&device))
+                !selector.matches(&QueryableDevice {
+                    record: &record,
+                    ..current
+                })
             })
         };
 

@@ -30,6 +30,13 @@ impl ReadScope {
             || matches!(self.devices, AccessScope::Devices(_))
     }
 
+    /// Whether the log records each time that a device enters or leaves the scope. [`Self::view`] requires it.
+    pub fn is_replayable(&self) -> bool {
+        ![&self.shadows, &self.devices].into_iter().any(|scope| {
+            matches!(scope, AccessScope::Devices(selector) if selector.depends_on_device_state())
+        })
+    }
+
     pub fn shows_shadows(&self, client: &ClientId, device: Option<&DeviceRecord>) -> bool {
         covers(&self.shadows, client, device)
     }
@@ -94,11 +101,7 @@ impl ReadScope {
     }
 }
 
-pub(super) fn covers(
-    scope: &AccessScope,
-    client: &ClientId,
-    record: Option<&DeviceRecord>,
-) -> bool {
+fn covers(scope: &AccessScope, client: &ClientId, record: Option<&DeviceRecord>) -> bool {
     match (scope, record) {
         (AccessScope::Everything, _) => true,
         (AccessScope::Devices(selector), Some(record)) => {

@@ -21,6 +21,8 @@ use crate::{
 pub enum Grant<'a> {
     /// A change of the catalog.
     Change(&'a Change),
+    /// A test of a resource that is not stored. It needs the permissions of the change.
+    Test(&'a Change),
     /// A write of a device's record, which decides its scopes and its groups.
     Record {
         /// `None` for a new device.
@@ -72,7 +74,13 @@ impl Permissions {
     /// Checks that these permissions include everything that a grant gives.
     pub fn check(&self, catalog: &Catalog, grant: Grant<'_>) -> Result<(), EscalationError> {
         match grant {
-            Grant::Change(change) => self.check_change(catalog, change),
+            Grant::Change(change) => {
+                let action = format!("changing the {} `{}`", change.kind, change.name);
+                self.check_change(catalog, change, &action)
+            },
+            Grant::Test(change) => {
+                self.check_change(catalog, change, &format!("testing this {}", change.kind))
+            },
             Grant::Record { before, after } => self.check_record(catalog, before, after),
             Grant::Membership {
                 device,
@@ -128,9 +136,13 @@ impl Permissions {
         )
     }
 
-    fn check_change(&self, catalog: &Catalog, change: &Change) -> Result<(), EscalationError> {
-        let action = format!("changing the {} `{}`", change.kind, change.name);
-        self.require(&Self::granted_by(catalog, change), &action)?;
+    fn check_change(
+        &self,
+        catalog: &Catalog,
+        change: &Change,
+        action: &str,
+    ) -> Result<(), EscalationError> {
+        self.require(&Self::granted_by(catalog, change), action)?;
         if self.is_scoped() && catalog_changes::moves_devices(catalog, change) {
             return Err(EscalationError(format!(
                 "{action} could move devices into your device scope: ask a user without a device scope"

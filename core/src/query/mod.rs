@@ -194,6 +194,24 @@ impl Query {
         Ok(())
     }
 
+    /// Whether a device can start or stop matching without an edit of its registration.
+    pub(crate) fn depends_on_device_state(&self) -> bool {
+        self.tree.has_term(&|field, _| {
+            !matches!(
+                field,
+                Field::Id
+                    | Field::Listed
+                    | Field::Type
+                    | Field::Site
+                    | Field::Region
+                    | Field::Group
+                    | Field::Tag(_)
+                    | Field::Attribute(_)
+                    | Field::Maintenance
+            )
+        })
+    }
+
     /// Whether a term selects this value of a field. A pattern counts only for groups, where it expands to their queries.
     pub(crate) fn selects_value(&self, field: &Field, value: &str) -> bool {
         self.tree.has_term(&|term_field, predicate| {

@@ -11,6 +11,7 @@ use umbel_core::{
     rules::ShadowKey,
     shadow::ShadowKind,
 };
+use umbel_history::{Position, QueryResult, Sample};
 use umbel_services::{
     access::{
         Principal, Scope,
@@ -18,12 +19,15 @@ use umbel_services::{
     },
     configurations::{Reporter, record_reported_version},
     error::{Kind, ServiceError},
-    history::whole_fleet,
+    history::{device_target, retain_in_scope, whole_fleet},
     import, lists,
     rollouts::ExecutionTarget,
 };
 
-use crate::{node::device, support::Api};
+use crate::{
+    node::device,
+    support::{Api, MERGE},
+};
 
 pub fn admin() -> Principal {
     Principal {
@@ -109,4 +113,50 @@ async fn a_poll_records_the_version_only_within_the_callers_scope() {
         let path = format!("/api/v1/devices/{name}/shadows/config");
         assert_eq!(api.get(&path).await.status, status);
     }
+}
+
+#[tokio::test]
+async fn an_export_omits_a_device_that_left_the_scope_after_it_was_listed() {
+    let api = Api::new().await;
+    let services = &api.node.services;
+    let scope = door_admin().require(Area::Devices, Verb::Read).unwrap();
+    let mut targets = Vec::new();
+    let mut result = QueryResult::default();
+    for (index, name) in [(0, "moves"), (1, "stays")] {
+        api.node.add_device(name, r#"{"type":"door"}"#).await;
+        let target = device_target(services, &scope, &device(name), false)
+            .await
+            .unwrap();
+        result.samples.push(Sample {
+            position: Position {
+                device: index,
+                at: target.since,
+                received: target.since,
+            },
+            metric: "t".into(),
+            value: 1.0,
+        });
+        targets.push(target);
+    }
+
+    api.send(
+        "PATCH",
+        "/api/v1/devices/moves",
+        &[MERGE],
+        r#"{"type":"lamp"}"#,
+    )
+    .await;
+    retain_in_scope(services, &scope, &targets, &mut result)
+        .await
+        .unwrap();
+    assert_eq!(result.samples.len(), 1);
+    assert_eq!(result.samples[0].position.device, 1);
+}
+
+#[test]
+fn a_denial_names_the_device_scope_as_its_cause() {
+    let error = door_admin()
+        .require(Area::Cluster, Verb::Write)
+        .unwrap_err();
+    assert!(error.detail.unwrap().contains("device scope"));
 }

@@ -14,6 +14,7 @@ mod stream;
 pub mod topics;
 pub(crate) mod visibility;
 
+pub(crate) use self::scope::query_subject;
 pub use self::{
     caller::{Caller, PolicyCaller},
     grants::Grantor,

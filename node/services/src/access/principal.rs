@@ -42,12 +42,15 @@ impl Principal {
     pub fn require(&self, area: Area, verb: Verb) -> Result<Scope, ServiceError> {
         let scope = Scope(self.permissions.scope(area, verb));
         if scope.is_empty() {
-            let detail = format!(
+            let mut detail = format!(
                 "{} has no permission to {} {}",
                 self.name,
                 verb.as_str(),
                 area.as_str()
             );
+            if self.permissions.is_excluded_by_scope(area, verb) {
+                detail.push_str(": this permission covers the whole fleet, so it needs credentials without a device scope");
+            }
             return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
         }
         Ok(scope)

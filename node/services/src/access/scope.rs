@@ -146,7 +146,7 @@ impl Scope {
 }
 
 /// Returns the view of a device against which queries are matched.
-pub(super) fn query_subject(device: &DeviceView) -> QueryableDevice<'_> {
+pub(crate) fn query_subject(device: &DeviceView) -> QueryableDevice<'_> {
     QueryableDevice {
         id: device.id.as_str(),
         record: &device.record,

@@ -81,6 +81,7 @@ impl From<FeedError> for ServiceError {
             FeedError::Expired(_) => Kind::CursorExpired,
             FeedError::Foreign => Kind::CursorInvalid,
             FeedError::Off => Kind::Conflict,
+            FeedError::UnsupportedScope => Kind::Forbidden,
             FeedError::Refused(refused) => return refused.into(),
         };
         Self::new(kind).with_detail(error.to_string())

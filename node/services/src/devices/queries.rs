@@ -17,7 +17,10 @@ use umbel_core::{
 };
 
 use super::DeviceService;
-use crate::{access::Scope, error::ServiceError};
+use crate::{
+    access::{Scope, query_subject},
+    error::{Kind, ServiceError},
+};
 
 impl DeviceService {
     /// Returns `None` for a device outside the scope, as for one that does not exist.
@@ -171,9 +174,54 @@ impl DeviceService {
         Box::pin(async move {
             let mut history = self.router.shadow_history(id, kind).await?;
             if let Some(history) = &mut history {
-                history.restrict(&id.clone().into(), &scope.0, caller::author().as_ref());
+                self.restrict_history(scope, id, history).await?;
             }
             Ok(history)
         })
+    }
+
+    /// Returns whether there was a history. Rejects a caller whose scope hides some of it.
+    pub fn delete_shadow_history<'a>(
+        &'a self,
+        scope: &'a Scope,
+        id: &'a DeviceId,
+        kind: ShadowKind,
+    ) -> BoxFuture<'a, Result<bool, ServiceError>> {
+        Box::pin(async move {
+            let history = self
+                .router
+                .shadow_history(id, kind.clone())
+                .await?
+                .unwrap_or_default();
+            let mut visible = history.clone();
+            self.restrict_history(scope, id, &mut visible).await?;
+            if visible != history {
+                return Err(ServiceError::new(Kind::Forbidden).with_detail(
+                    "the history has changes from before the device entered your device scope: ask a user without a device scope to clear it",
+                ));
+            }
+
+            // Unconditional, because the read omits a history that a previous device has left.
+            self.router.delete_shadow_history(id, kind).await?;
+            Ok(history != History::default())
+        })
+    }
+
+    async fn restrict_history(
+        &self,
+        scope: &Scope,
+        id: &DeviceId,
+        history: &mut History,
+    ) -> Result<(), Refused> {
+        if scope.is_unrestricted() {
+            return Ok(());
+        }
+        match self.find(scope, id).await? {
+            Some(device) => {
+                history.restrict(query_subject(&device), &scope.0, caller::author().as_ref())
+            },
+            None => *history = History::default(),
+        }
+        Ok(())
     }
 }

@@ -221,8 +221,10 @@ impl Reader {
         self.live_sequence = event.sequence;
         let is_next = if let Some(mark) = &event.mark {
             // Only the log knows whether a deleted device was in the scope.
-            let needs_log =
-                event.change == Change::Deleted && self.principal.change_scope().is_partial();
+            let needs_log = event.change == Change::Deleted && {
+                let scope = self.principal.change_scope();
+                scope.is_partial() && scope.is_replayable()
+            };
             self.advance(mark, needs_log)
         } else {
             let replayed = self.replayed_presence.get(&event.client);
@@ -332,11 +334,11 @@ impl Reader {
         let shards = Vec::from_iter(std::mem::take(&mut self.to_replay));
         let scope = self.principal.change_scope();
         let pages = match self.router.change_log() {
-            Ok(log) => {
+            Ok(log) if scope.is_replayable() => {
                 log.read_shards(shards, &self.cursor, &scope, PAGE_SIZE)
                     .await
             },
-            Err(_off) => shards
+            Ok(_) | Err(_) => shards
                 .into_iter()
                 .map(|shard| (shard, Err(ShardError::Off)))
                 .collect(),

@@ -30,7 +30,7 @@ pub use self::{
     devices::StoredDevices,
     erasure::{ErasureStatus, Erasures},
     restore_gaps::RestoreGap,
-    scope::{ErasureAccess, WholeFleet, device_target, targets, whole_fleet},
+    scope::{ErasureAccess, WholeFleet, device_target, retain_in_scope, targets, whole_fleet},
 };
 
 /// Maximum number of concurrent queries. Each occupies a thread and a core. Further queries wait.

@@ -4,6 +4,9 @@
 //! current device, so it excludes the data of an earlier device with that ID. The same holds for a
 //! device's own certificate.
 
+use std::collections::BTreeSet;
+
+use futures_util::future::try_join_all;
 use umbel_actors::{DeviceView, Filter, Refused};
 use umbel_core::{
     access::{Area, Verb},
@@ -11,13 +14,15 @@ use umbel_core::{
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_history::{Devices, KeyRange, Target};
+use umbel_history::{Devices, KeyRange, QueryResult, Target};
 
 use crate::{
     Services,
     access::{Principal, Scope},
     error::ServiceError,
 };
+
+const LOOKUP_CONCURRENCY: usize = 32;
 
 /// Reports a device outside the scope as not found.
 pub async fn device_target(
@@ -48,6 +53,59 @@ pub fn targets(devices: &[DeviceView], scope: &Scope) -> Vec<Target> {
         },
     });
     targets.collect()
+}
+
+/// Removes the values of the devices that have left the scope, or lost their ID, since they were listed.
+/// A check before the query could miss a move.
+pub async fn retain_in_scope(
+    services: &Services,
+    scope: &Scope,
+    devices: &[Target],
+    result: &mut QueryResult,
+) -> Result<(), Refused> {
+    if scope.is_unrestricted() {
+        return Ok(());
+    }
+
+    let mut indexes = BTreeSet::new();
+    indexes.extend(result.samples.iter().map(|sample| sample.position.device));
+    indexes.extend(result.buckets.iter().map(|bucket| bucket.device));
+    let indexes = Vec::from_iter(indexes);
+
+    let mut visible = BTreeSet::new();
+    for batch in indexes.chunks(LOOKUP_CONCURRENCY) {
+        let mut lookups = Vec::with_capacity(batch.len());
+        for index in batch {
+            lookups.push(is_in_scope(services, scope, devices.get(*index as usize)));
+        }
+        let outcomes = try_join_all(lookups).await?;
+        for (index, is_visible) in batch.iter().zip(outcomes) {
+            visible.extend(is_visible.then_some(*index));
+        }
+    }
+
+    result
+        .samples
+        .retain(|sample| visible.contains(&sample.position.device));
+    result
+        .buckets
+        .retain(|bucket| visible.contains(&bucket.device));
+    Ok(())
+}
+
+async fn is_in_scope(
+    services: &Services,
+    scope: &Scope,
+    target: Option<&Target>,
+) -> Result<bool, Refused> {
+    let Some(target) = target else {
+        return Ok(false);
+    };
+    let Ok(id) = DeviceId::parse(&target.device) else {
+        return Ok(false);
+    };
+    let device = services.devices.find(scope, &id).await?;
+    Ok(device.is_some_and(|device| device.record.created_at == target.since))
 }
 
 /// A selection of all devices that does not list them.

@@ -29,7 +29,7 @@ pub(in crate::api) async fn validate(
         conditions: Conditions::default(),
         by: principal.name.to_string(),
     };
-    Grantor::new(services, &principal.permissions).check(Grant::Change(&change))?;
+    Grantor::new(services, &principal.permissions).check(Grant::Test(&change))?;
 
     let to_problem = |error| problem(error, &Conditions::default());
     let prepared = services.catalog.prepare(change).await.map_err(to_problem)?;

@@ -203,14 +203,15 @@ pub(super) async fn delete(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
     PathParams(path): PathParams<ShadowPath>,
+    scope: Scope,
 ) -> Result<StatusCode, Problem> {
     reject_device(&auth)?;
-    let fleet = &context.services.fleet;
-    let history = fleet.shadow_history(&path.id, path.shadow()).await?;
-    // Unconditional, because the read omits a history that a previous device has left.
-    fleet.delete_shadow_history(&path.id, path.shadow()).await?;
+    let devices = &context.services.devices;
+    let had_history = devices
+        .delete_shadow_history(&scope, &path.id, path.shadow())
+        .await?;
 
-    if history.unwrap_or_default() == History::default() && read(&context, &path).await?.is_none() {
+    if !had_history && read(&context, &path).await?.is_none() {
         return Err(Problem::new(Kind::NotFound).with_detail(format!(
             "the device `{}` has no shadow `{}` and no history of it: `umbel ctl shadow list` lists its shadows",
             path.id.as_str(),

@@ -1,5 +1,6 @@
 //! Tests of authentication and authorization.
 
+mod changes;
 mod console;
 mod device_import;
 mod fixture;

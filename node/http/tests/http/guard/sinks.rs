@@ -1,7 +1,14 @@
 //! The permission to test sinks.
 
+use umbel_core::{
+    catalog::{Change, Conditions, Kind, Verb},
+    escalation::Grant,
+    ids::Name,
+};
+use umbel_services::access::Grantor;
+
 use super::{
-    fixture::{SecureApi, role},
+    fixture::{SecureApi, hq_operator, role},
     send_request,
 };
 
@@ -26,4 +33,19 @@ async fn testing_an_unsaved_sink_needs_the_permission_to_write_sinks() {
             assert!(problem["detail"].to_string().contains("sinks"), "{problem}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_denied_test_omits_the_placeholder_name() {
+    let api = SecureApi::new().await;
+    let change = Change {
+        kind: Kind::Sink,
+        name: Name::parse("unsaved-0").unwrap(),
+        verb: Verb::Replace(r#"{"type":"webhook","url":"https://localhost"}"#.to_owned()),
+        conditions: Conditions::default(),
+        by: "test".to_owned(),
+    };
+    let result = Grantor::new(&api.node.services, &hq_operator()).check(Grant::Test(&change));
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains("testing this sink"), "{error}");
 }
