@@ -13,7 +13,7 @@ use crate::{
 
 /// The values of the whole cluster, each in the shard of its key. Cheap to clone.
 #[derive(Clone)]
-pub struct KvStore(FleetRouter);
+pub struct KvStore(pub(super) FleetRouter);
 
 /// A handle for components that the router owns.
 pub struct WeakKvStore(Weak<Inner>);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use umbel_core::{ids::ShardId, time::Timestamp};
 use umbel_storage::{
     ledger::Ledger as _,
-    table::{Operation, Table},
+    table::{Operation, Table, Write},
 };
 
 use super::{
@@ -49,6 +49,31 @@ async fn expired_values_are_hidden_and_deleted_by_later_writes() {
         let left = net.ledger.scan(ShardId(shard), Table::Kv, &[], None, 1000);
         assert!(left.expect("readable").len() <= 2, "only the last one");
     }
+}
+
+#[tokio::test]
+async fn a_constant_survives_in_any_one_shard_and_is_not_replaced_while_that_is_unavailable() {
+    let net = TestCluster::new(1).await;
+    let store = net.router(1).kv().unwrap();
+    let first = store.load_constant("id", "first".into()).await.unwrap();
+    for survivor in 0..SHARDS {
+        store.copy_constant("id", &first).await.unwrap();
+        for shard in (0..SHARDS).filter(|shard| *shard != survivor).map(ShardId) {
+            let term = net.ledger.term(shard).unwrap();
+            let loss = vec![Write::delete_prefix(Table::Kv, "k")];
+            net.ledger.propose(shard, term, loss).await.unwrap();
+        }
+        assert_eq!(
+            store.load_constant("id", "second".into()).await.unwrap(),
+            "first"
+        );
+    }
+
+    net.set_owner(ShardId(SHARDS - 1), None);
+    store
+        .load_constant("id", "second".into())
+        .await
+        .unwrap_err();
 }
 
 #[test]

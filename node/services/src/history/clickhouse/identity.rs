@@ -6,7 +6,7 @@ use std::{
 };
 
 use umbel_actors::{
-    FleetRouter, KvStore,
+    FleetRouter,
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
 use umbel_history::clickhouse::{
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::history::HistoryService;
 
-/// Unlike the cluster ID, this value survives a restore.
+/// Unlike the cluster ID, this value survives a restore, also a partial one.
 const KEY: &str = "history/cluster-identity";
 
 struct Loader {
@@ -29,7 +29,7 @@ struct Loader {
 }
 
 impl HistoryService {
-    /// The node does not connect to ClickHouse before this task ends.
+    /// The node does not connect to ClickHouse before this task has read the identity.
     pub fn load_cluster_identity(&self) -> Option<TaskHandle> {
         let loader = Loader {
             fleet: self.fleet.clone(),
@@ -46,10 +46,9 @@ impl Loader {
     async fn run(&self) -> TaskResult {
         let proposed = format!("{:016x}", RandomState::new().hash_one(KEY));
         let kv = self.fleet.kv()?;
-        let Some(identity) = kv.swap(KEY, None, proposed, KvStore::FOREVER).await? else {
-            return Ok(Next::Scheduled);
-        };
-        self.client.set_identity(identity);
+        let identity = kv.load_constant(KEY, proposed).await?;
+        self.client.set_identity(identity.clone());
+        kv.copy_constant(KEY, &identity).await?;
         Ok(Next::Stop)
     }
 }
