@@ -1,6 +1,6 @@
 //! History erasure on any node.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::SeqCst};
 
 use parking_lot::RwLock;
 use umbel_core::{
@@ -11,7 +11,7 @@ use umbel_core::{
 
 use super::{
     LOG_SHARD, owner,
-    rpc::{AdvanceErasures, ClearDevice, ReadErasures, RecordErasure},
+    rpc::{AdvanceErasures, ClearDevice, MergeErasures, ReadErasures, RecordErasure},
 };
 use crate::{
     fleet::LocalFleet,
@@ -31,12 +31,22 @@ impl LocalFleet {
         self.erasure_shard().is_ok_and(|shard| shard.is_owned())
     }
 
-    /// Updates the copy from this node's replica, which may be stale. Fails without a replica.
+    /// Returns whether the log may lack entries, because its rebuild has not finished.
+    pub fn is_erasure_log_incomplete(&self) -> bool {
+        self.common.erasure_rebuild.is_pending.load(SeqCst)
+    }
+
+    /// Updates the copy from this node's replica, which may be stale. Fails without a replica, and
+    /// while the log is incomplete.
     pub fn load_local_erasures(&self) -> Result<(), Refused> {
         if !self.common.ledger.hosts(LOG_SHARD) {
             return Err(Refused::Unavailable);
         }
-        self.load_erasure_rows()
+        self.load_erasure_rows()?;
+        if self.is_erasure_log_incomplete() {
+            return Err(Refused::Unavailable);
+        }
+        Ok(())
     }
 
     pub(super) fn load_erasure_rows(&self) -> Result<(), Refused> {
@@ -51,13 +61,16 @@ impl LocalFleet {
             .ok_or(Refused::NotOwner)
     }
 
-    fn erasure_position(&self) -> u64 {
+    pub(super) fn erasure_position(&self) -> u64 {
         self.common.erasures.read().progress().recorded
     }
 
     /// Returns whether another page follows.
     fn apply_erasures(&self, page: ErasurePage) -> bool {
         let has_more = page.has_more;
+        if page.rollback.is_some() {
+            self.common.erasure_rebuild.is_pending.store(true, SeqCst);
+        }
         self.common.erasures.write().apply(page);
         has_more
     }
@@ -74,13 +87,35 @@ impl FleetRouter {
         Box::pin(self.0.call(RecordErasure { device, cutoff })).await
     }
 
+    /// Commits a page of erasures from outside the log, with new numbers. Idempotent.
+    pub async fn merge_erasures(&self, erasures: Vec<Erasure>) -> Result<(), Refused> {
+        if erasures.is_empty() {
+            return Ok(());
+        }
+        Box::pin(self.0.call(MergeErasures { erasures })).await
+    }
+
     /// Deletes the latest values, the last heartbeat and the shadow history of an erased device.
     pub async fn clear_erased_device(&self, erasure: Erasure) -> Result<(), Refused> {
         Box::pin(self.0.call(ClearDevice { erasure })).await
     }
 
-    /// Updates this node's copy of the log. Fails at once if the log has no owner.
+    /// Updates this node's copy of the log, and rebuilds the log after a repair or a restore. Fails
+    /// at once if the log has no owner.
     pub async fn refresh_erasures(&self) -> Result<(), Refused> {
+        let state = &self.local().common.erasure_rebuild;
+        if self.read_erasures().await?.is_some() {
+            let _guard = state.lock.lock().await;
+            while let Some(rollback) = self.read_erasures().await? {
+                Box::pin(self.rebuild_erasures(rollback)).await?;
+            }
+        }
+        state.is_pending.store(false, SeqCst);
+        Ok(())
+    }
+
+    /// Returns [`ErasurePage::rollback`].
+    pub(super) async fn read_erasures(&self) -> Result<Option<u64>, Refused> {
         let fleet = self.local();
         if self.0.find_route(fleet.erasure_shard()?) == Route::Unavailable {
             return Err(Refused::Unavailable);
@@ -88,8 +123,9 @@ impl FleetRouter {
         loop {
             let after = fleet.erasure_position();
             let page = Box::pin(self.0.call(ReadErasures { after })).await?;
+            let rollback = page.rollback;
             if !fleet.apply_erasures(page) {
-                return Ok(());
+                return Ok(rollback);
             }
         }
     }

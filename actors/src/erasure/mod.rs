@@ -3,6 +3,7 @@
 mod client;
 pub(crate) mod marker;
 mod owner;
+pub(crate) mod rebuild;
 pub(crate) mod rpc;
 mod scrub;
 #[cfg(test)]

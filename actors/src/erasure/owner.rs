@@ -17,7 +17,9 @@ use crate::{
 const FORMAT: u8 = 1;
 const ENTRY_PREFIX: &[u8] = b"e";
 const PROGRESS_KEY: &[u8] = b"p";
-const PAGE: usize = if cfg!(test) { 2 } else { 1_000 };
+/// The row has the shard's skipped versions at the last rebuild. Each repair and restore raises them.
+const REBUILT_KEY: &[u8] = b"r";
+pub(super) const PAGE: usize = if cfg!(test) { 2 } else { 1_000 };
 
 pub(super) async fn record(
     fleet: &LocalFleet,
@@ -41,9 +43,7 @@ pub(super) async fn record(
         cutoff,
     };
 
-    let row = codec::encode(FORMAT, &erasure).map_err(|_too_large| Refused::TooLarge)?;
-    let entry = Write::put(Table::Erasure, entry_key(erasure.number), row);
-    let mut writes = vec![entry, put_progress(progress)?];
+    let mut writes = vec![put_entry(&erasure)?, put_progress(progress)?];
     if let Some(previous) = previous.filter(|previous| previous.number != erasure.number) {
         writes.push(Write::delete(Table::Erasure, entry_key(previous.number)));
     }
@@ -51,8 +51,70 @@ pub(super) async fn record(
     Ok(erasure)
 }
 
+/// Appends the erasures that no stored entry covers. They get new numbers, because nodes and history
+/// stores may have passed the old ones.
+pub(super) async fn merge(fleet: &LocalFleet, erasures: Vec<Erasure>) -> Result<(), Refused> {
+    let shard = fleet.erasure_shard()?;
+    let mut guard = shard.erasures.lock(shard).await?;
+    fleet.load_erasure_rows()?;
+    let mut progress = read_progress(shard.rows())?;
+    let now = fleet.common.clock.shared();
+    progress.recorded = progress
+        .recorded
+        .max(fleet.erasure_position())
+        .max(now.millis());
+
+    let mut writes = Vec::new();
+    for mut erasure in erasures {
+        // The copy in memory can have an entry that the shard has lost.
+        let known = fleet
+            .erasures()
+            .read()
+            .latest(erasure.device.as_str())
+            .cloned();
+        if let Some(known) = known {
+            let key = entry_key(known.number);
+            if known.cutoff >= erasure.cutoff && shard.rows().get(Table::Erasure, &key)?.is_some() {
+                continue;
+            }
+            erasure.cutoff = erasure.cutoff.max(known.cutoff);
+            erasure.number = erasure.number.max(known.number);
+            writes.push(Write::delete(Table::Erasure, key));
+        }
+        progress.recorded = progress.recorded.max(erasure.number) + 1;
+        erasure.number = progress.recorded;
+        writes.push(put_entry(&erasure)?);
+    }
+
+    if !writes.is_empty() {
+        writes.push(put_progress(progress)?);
+    }
+    guard.commit(writes).await
+}
+
+pub(super) async fn finish_rebuild(shard: &Shard, rollback: u64) -> Result<(), Refused> {
+    let mut guard = shard.erasures.lock(shard).await?;
+    if pending_rollback(shard.rows())? != Some(rollback) {
+        return guard.ensure_term();
+    }
+    let write = Write::put(Table::Erasure, REBUILT_KEY, rebuilt_row(rollback)?);
+    guard.commit(vec![write]).await
+}
+
+fn pending_rollback(rows: Rows<'_>) -> Result<Option<u64>, Refused> {
+    let rollback = rows.skipped_versions()?;
+    let is_pending =
+        rollback > 0 && rows.get(Table::Erasure, REBUILT_KEY)? != Some(rebuilt_row(rollback)?);
+    Ok(is_pending.then_some(rollback))
+}
+
+fn rebuilt_row(rollback: u64) -> Result<Vec<u8>, Refused> {
+    codec::encode(FORMAT, &rollback).map_err(|_too_large| Refused::TooLarge)
+}
+
 pub(super) fn read(rows: Rows<'_>, after: u64) -> Result<ErasurePage, Refused> {
-    // Read this first, so that it does not cover an entry that commits after the scan.
+    // Read these first, so that they do not cover an entry that commits after the scan.
+    let rollback = pending_rollback(rows)?;
     let mut progress = read_progress(rows)?;
     let start = entry_key(after);
     let mut erasures = Vec::<Erasure>::new();
@@ -67,6 +129,7 @@ pub(super) fn read(rows: Rows<'_>, after: u64) -> Result<ErasurePage, Refused> {
         has_more: erasures.len() == PAGE,
         erasures,
         progress,
+        rollback,
     })
 }
 
@@ -100,9 +163,9 @@ pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Re
     let client = ClientId::from(device.clone());
     let shard = fleet.shard(&client);
     let guard = shard.erasures.lock(shard).await?;
-    // A repeat would delete newer data.
+    // A repeat would delete newer data. A rebuild of the log changes the number, but not the cutoff.
     let applied = Marker::get(shard.rows(), device.as_str())?;
-    if applied.is_some_and(|marker| marker.number >= erasure.number) {
+    if applied.is_some_and(|marker| marker.cutoff >= erasure.cutoff) {
         return guard.ensure_term();
     }
 
@@ -133,6 +196,11 @@ pub(super) fn read_progress(rows: Rows<'_>) -> Result<ErasureProgress, Refused> 
 pub(super) fn put_progress(progress: ErasureProgress) -> Result<Write, Refused> {
     let row = codec::encode(FORMAT, &progress).map_err(|_too_large| Refused::TooLarge)?;
     Ok(Write::put(Table::Erasure, PROGRESS_KEY, row))
+}
+
+fn put_entry(erasure: &Erasure) -> Result<Write, Refused> {
+    let row = codec::encode(FORMAT, erasure).map_err(|_too_large| Refused::TooLarge)?;
+    Ok(Write::put(Table::Erasure, entry_key(erasure.number), row))
 }
 
 fn entry_key(number: u64) -> Vec<u8> {

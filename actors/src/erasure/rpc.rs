@@ -8,7 +8,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{LOG_SHARD, owner};
+use super::{LOG_SHARD, marker, owner};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -23,6 +23,10 @@ requests! {
         Advance(AdvanceErasures) since V0_4,
         Clear(ClearDevice) since V0_4,
         Redact(RedactAudit) since V0_4,
+        Merge(MergeErasures) since V0_4,
+        ReadSource(ReadSource) since V0_4,
+        FinishRebuild(FinishRebuild) since V0_4,
+        StoreMarkers(StoreMarkers) since V0_4,
     }
 }
 
@@ -33,6 +37,7 @@ responses! {
         Page(ErasurePage),
         Done(()),
         Cursor(Option<AuditId>),
+        Erasures(Vec<Erasure>),
     }
 }
 
@@ -139,5 +144,96 @@ impl Rpc for RedactAudit {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         Box::pin(fleet.redact_audit(self.shard, self.position, self.before)).await
+    }
+}
+
+/// Appends the erasures that the log lacks. Idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeErasures {
+    pub(super) erasures: Vec<Erasure>,
+}
+
+impl Rpc for MergeErasures {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(LOG_SHARD)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::merge(fleet, self.erasures).await
+    }
+}
+
+/// A place that has erasures outside the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Source {
+    Markers,
+    /// The shard owner's copy of the log.
+    Memory,
+}
+
+/// Reads a page of erasures for a rebuild of the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadSource {
+    pub(super) shard: ShardId,
+    pub(super) source: Source,
+    pub(super) after: Option<Erasure>,
+}
+
+impl Rpc for ReadSource {
+    type Reply = Vec<Erasure>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        let term = shard.term()?;
+        let after = self.after.as_ref();
+        let page = match self.source {
+            Source::Markers => marker::list(shard.rows(), after.map(|last| &last.device))?,
+            Source::Memory => fleet.unpurged_erasures(after.map_or(0, |last| last.number)),
+        };
+        shard.ensure_term(term).map(|()| page)
+    }
+}
+
+/// Marks the log as complete, unless another rollback has followed. Idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishRebuild {
+    pub(super) rollback: u64,
+}
+
+impl Rpc for FinishRebuild {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(LOG_SHARD)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::finish_rebuild(fleet.erasure_shard()?, self.rollback).await
+    }
+}
+
+/// Stores markers for devices of other shards. Idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreMarkers {
+    pub(super) shard: ShardId,
+    pub(super) erasures: Vec<Erasure>,
+}
+
+impl Rpc for StoreMarkers {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        marker::store_foreign(&shard, self.erasures).await
     }
 }

@@ -39,6 +39,7 @@ use crate::{
     changes::Consumers,
     config::Config,
     configurations::state::Configurations,
+    erasure::rebuild::RebuildState,
     feed::Feed,
     metrics::Meters,
     model::Refused,
@@ -107,6 +108,7 @@ pub(crate) struct Common {
     /// Unset if the fleet stores no history.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
     pub(crate) erasures: Arc<RwLock<ErasureLog>>,
+    pub(crate) erasure_rebuild: RebuildState,
     /// Unset if the fleet has no router. Weak, because the router owns the fleet.
     gateways: OnceLock<Weak<dyn Gateways>>,
     /// Idle actors, longest idle first. Each awake actor appears at most once.
@@ -145,6 +147,7 @@ impl Common {
             shadow_repairs: Arc::default(),
             history: OnceLock::new(),
             erasures: Arc::default(),
+            erasure_rebuild: RebuildState::default(),
             gateways: OnceLock::new(),
             idle: Mutex::default(),
             serving: AtomicBool::new(false),

@@ -15,6 +15,13 @@ pub struct Erasure {
     pub cutoff: Timestamp,
 }
 
+impl Erasure {
+    /// Returns the time of the log entry. It can be long after the cutoff, at a site or after a rebuild.
+    pub const fn recorded_at(&self) -> Timestamp {
+        Timestamp::from_millis(self.number)
+    }
+}
+
 /// Inclusive positions in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasureProgress {
@@ -33,6 +40,8 @@ pub struct ErasurePage {
     pub erasures: Vec<Erasure>,
     pub progress: ErasureProgress,
     pub has_more: bool,
+    /// Identifies a repair or a restore after which the log has not been rebuilt. Entries may be missing.
+    pub rollback: Option<u64>,
 }
 
 /// A node's copy of the log.
