@@ -143,18 +143,19 @@ impl Services {
         let issuer = CertificateIssuer::new(settings.issuer, &signers, &fleet, &access_control);
         let clients = ClientService::new(fleet.clone(), cluster.clone());
         let sinks = SinkService::new(cluster.clone());
+        let history = HistoryService::new(cluster.clone(), fleet.clone());
 
         let services = Arc::new(Self {
             alerts: AlertService::new(&catalog, &fleet, &sinks),
             devices: DeviceService::new(&fleet, &catalog, &clients),
             feed: FeedService::new(fleet.clone(), cluster.clone()),
-            history: HistoryService::new(cluster.clone(), fleet.clone()),
             issuer: Arc::new(issuer),
             mqtt_connections_max: OnceLock::new(),
             sites: SiteService::new(
                 settings.sites,
                 &certificates,
                 &signers,
+                &history.erasures,
                 cluster.shard_count(),
             ),
             broker: Arc::clone(&cluster.0.broker),
@@ -163,6 +164,7 @@ impl Services {
             clients,
             cluster,
             health,
+            history,
             identity: access_control,
             sinks,
             fleet,

@@ -1,9 +1,9 @@
-//! Person deletions across a link, and what a site can trust after it has joined again.
+//! Person deletions and erasures across a link, and what a site can trust after it has joined again.
 
 use serde_json::{Value, json};
-use umbel_tests::Member;
+use umbel_tests::{Member, Session, eventually};
 
-use super::{SiteFixture, get, shell_ok, write};
+use super::{SiteFixture, get, shadow, shell_ok, write};
 
 fn post(node: &Member, path: &str, body: &Value) {
     let headers = [("content-type", "application/json"), ("x-device-id", "box")];
@@ -55,6 +55,7 @@ fn a_deleted_person_remains_on_neither_side() {
     separate_clips_are_deleted_with_their_events(&pair);
     a_scope_selects_the_sites_and_uses_the_records_of_the_cloud(&pair);
     a_full_comparison_invalidates_list_versions(&pair);
+    an_erasure_is_pending_until_the_site_has_applied_it(&pair);
 }
 
 fn unsent_enrollments_are_removed_and_newer_ones_stay(pair: &SiteFixture) {
@@ -130,4 +131,36 @@ fn a_full_comparison_invalidates_list_versions(pair: &SiteFixture) {
     pair.join("");
     pair.sync();
     assert_eq!(fetch(&version)["full_sync_required"], true);
+}
+
+fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
+    let site = pair.site();
+    let has_sample =
+        |id: &str| get(site, &format!("devices/{id}/history?metric=n"))["points"][0].is_object();
+    let has_versions =
+        |id: &str| get(site, &format!("{}/versions", shadow(id)))["items"][0].is_object();
+    for id in ["erased", "deleted", "kept"] {
+        write(site, "PUT", &format!("devices/{id}"), &json!({}));
+        site.update_with_retry(id, &json!({"n": 1}));
+        let mut device = site.connect(Session::new(id));
+        device.publish(&format!("umbel/devices/{id}/telemetry"), r#"{"n":1}"#);
+        eventually("the site has the sample", || has_sample(id).then_some(()));
+    }
+    pair.sync();
+
+    pair.line.cut();
+    for command in ["erase-history erased", "delete deleted --shadows --history"] {
+        let output = shell_ok(pair.cloud(), &format!("umbel ctl device {command} 2>&1"));
+        assert!(output.contains("pending at site hq"), "{output}");
+    }
+    pair.line.restore();
+    pair.join("");
+    pair.sync();
+
+    for id in ["erased", "deleted"] {
+        let status = get(pair.cloud(), &format!("devices/{id}/history/erasure"));
+        assert_eq!(status["confirmed_by_sites"], true, "{status}");
+        assert!(!has_sample(id) && !has_versions(id), "{id}");
+    }
+    assert!(has_sample("kept") && has_versions("kept"));
 }

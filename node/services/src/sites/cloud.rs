@@ -81,6 +81,9 @@ impl SiteService {
             SiteRequest::Deletions(report) => {
                 Box::pin(self.exchange_deletions(site, &report)).await?
             },
+            SiteRequest::Erasures(position) => {
+                CloudResponse::Erasures(Box::pin(self.erasures.next_orders(site, position)).await?)
+            },
             SiteRequest::Commands(after) => Box::pin(self.list_commands(site, after)).await?,
             SiteRequest::Report(reports) => Box::pin(self.store_reports(site, reports)).await?,
             SiteRequest::Jobs(after) => {
@@ -109,6 +112,12 @@ impl SiteService {
     ) -> Result<CloudResponse, LinkError> {
         let store = self.site_store()?;
         let now = self.now();
+        // A site that joins again keeps its pending erasures.
+        let unjoined = store.link(site).await?.filter(|link| !link.is_joined());
+        if unjoined.is_some_and(|mut link| link.accept_join(token, secret, now)) {
+            Box::pin(self.erasures.add_site(site)).await?;
+        }
+
         let update = store.change(site, |link| {
             let link = link.as_mut()?;
             link.accept_join(token, secret, now)

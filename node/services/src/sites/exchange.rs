@@ -188,7 +188,12 @@ impl ExchangeLoop {
         let first_run = Box::pin(self.sites.run_commands(dialer, self.commands)).await;
         self.commands = *first_run.as_ref().unwrap_or(&CommandProgress::Unknown);
 
-        let sync_result = Box::pin(self.sync(dialer, has_deletions)).await;
+        let sync_started_at = Instant::now();
+        let mut sync_result = Box::pin(self.sync(dialer, has_deletions)).await;
+        if sync_result.is_ok() {
+            sync_result = Box::pin(self.sites.run_erasures(dialer, sync_started_at)).await;
+        }
+
         // After the changes, so that the cloud knows each device's version. A stalled sync must not delay an abort.
         if sync_result.is_ok() || self.commands != CommandProgress::Unknown {
             self.jobs = Box::pin(self.sites.run_jobs(

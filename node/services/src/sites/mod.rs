@@ -14,6 +14,7 @@ mod conflicts;
 mod deletions;
 mod dialer;
 mod download;
+mod erasures;
 mod exchange;
 mod job_ledger;
 mod job_listing;
@@ -49,7 +50,10 @@ pub use self::{
         exchange_path,
     },
 };
-use crate::certificates::{CertificateService, Signers};
+use crate::{
+    certificates::{CertificateService, Signers},
+    history::Erasures,
+};
 
 /// Maximum number of long polls from live sites on this node. Each occupies one of the API's
 /// request slots.
@@ -68,6 +72,7 @@ pub struct SiteService {
     /// The certificate service, which also provides the router, the catalog and the clock.
     certificates: CertificateService,
     signers: Arc<Signers>,
+    erasures: Arc<Erasures>,
     shard_count: u16,
     /// Path of the API's TLS certificate, if any.
     api_certificate: Option<PathBuf>,
@@ -87,11 +92,13 @@ impl SiteService {
         settings: SiteSettings,
         certificates: &CertificateService,
         signers: &Arc<Signers>,
+        erasures: &Arc<Erasures>,
         shard_count: u16,
     ) -> Arc<Self> {
         Arc::new(Self {
             certificates: certificates.clone(),
             signers: Arc::clone(signers),
+            erasures: Arc::clone(erasures),
             shard_count,
             api_certificate: settings.api_certificate,
             download_origin: settings.download_origin,

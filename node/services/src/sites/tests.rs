@@ -19,6 +19,7 @@ use super::{
     deletions::{Deletion, DeletionReport},
     wire::{CloudResponse, SiteRequest, SyncRequest, SyncResponse, *},
 };
+use crate::history::erasure::sites::ErasureOrder;
 
 fn hex(message: &impl Serialize) -> String {
     hex::encode(encode(message).unwrap())
@@ -114,6 +115,17 @@ fn deletion_encoding_is_stable() {
         hex(&CloudResponse::Deletions(vec![deletion])),
         "01060107000001017000000105000106"
     );
+}
+
+#[test]
+fn erasure_encoding_is_stable() {
+    let order = ErasureOrder {
+        number: 7,
+        device: DeviceId::parse("d").unwrap(),
+        age_ms: 5,
+    };
+    assert_eq!(hex(&SiteRequest::Erasures(7)), "010f07");
+    assert_eq!(hex(&CloudResponse::Erasures(vec![order])), "010c0107016405");
 }
 
 #[test]

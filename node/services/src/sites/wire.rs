@@ -19,7 +19,7 @@ use super::{
     deletions::{Deletion, DeletionReport},
     model::LinkError,
 };
-use crate::artifacts::replication::ReadArtifact;
+use crate::{artifacts::replication::ReadArtifact, history::erasure::sites::ErasureOrder};
 
 const FORMAT: u8 = 1;
 /// Approximate size of the changes in one message. With its receipts, a call stays within the
@@ -64,6 +64,8 @@ pub(super) enum SiteRequest {
     Obsolete(Mirrors),
     /// Like `Jobs`, for the devices with a new job or cancellation.
     UnconfirmedJobs(Option<ClientId>),
+    /// Confirms the history erasures up to this position, and lists the next ones.
+    Erasures(u64),
 }
 
 /// The cloud's responses, in the same order as the requests.
@@ -88,6 +90,7 @@ pub(super) enum CloudResponse {
     /// May be shorter than requested.
     File(bytes::Bytes),
     Obsolete(Mirrors),
+    Erasures(Vec<ErasureOrder>),
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use crate::commands::{
     client::{Client, Method},
     confirm::confirm,
     failure::CommandError,
-    show::{Style, text},
+    show::{Style, items, text},
     stdout_output,
 };
 
@@ -44,6 +44,32 @@ pub(super) async fn status(
     Ok(show(&client.get(&erasure, &[]).await?, style))
 }
 
+/// Returns a line about the sites that still have the history of a deleted device, if there are any.
+pub(super) async fn sites_note(client: &Client, id: &str) -> String {
+    let erasure = ["api", "v1", "devices", id, "history", "erasure"];
+    match client.get(&erasure, &[]).await {
+        Ok(erasure) => describe_sites(&erasure),
+        Err(error) => {
+            format!("cannot check whether linked sites have erased the history: {error}\n")
+        },
+    }
+}
+
+fn describe_sites(erasure: &Value) -> String {
+    if erasure.get("confirmed_by_sites") != Some(&Value::Bool(false)) {
+        return String::new();
+    }
+    let names: Vec<_> = items(erasure, "pending_sites").map(text).collect();
+    let sites = match names.as_slice() {
+        [] => "linked sites".to_owned(),
+        [name] => format!("site {name}"),
+        _ => format!("the sites {}", names.join(", ")),
+    };
+    format!(
+        "the erasure is pending at {sites}: a site erases its data at its next sync, if it runs release 0.4\n"
+    )
+}
+
 fn show(erasure: &Value, style: Style) -> CommandOutput {
     stdout_output(style.render(erasure, |_, _| describe(erasure)))
 }
@@ -61,10 +87,17 @@ fn describe(erasure: &Value) -> String {
         "not scrubbed yet (see `history.scrub_interval`)"
     };
 
+    let sites = describe_sites(erasure);
+    let place = if sites.is_empty() {
+        ""
+    } else {
+        " in the cloud"
+    };
+
     format!(
-        "the history of {} before {} is erased; its purge from the history stores is {state}\n\
+        "the history of {} before {} is erased{place}; its purge from the history stores is {state}\n\
          the Raft logs and state files are {scrub}\n\
-         the audit log keeps its entries, without the shadow values\n",
+         the audit log keeps its entries, without the shadow values\n{sites}",
         field("device"),
         field("erased_before")
     )

@@ -142,6 +142,9 @@ async fn backup_response(
         Tolerance::DamagedHistory
     };
 
+    if partial {
+        context.services.history.erasures.preserve().await;
+    }
     let chunks = context
         .services
         .cluster

@@ -25,12 +25,16 @@ use crate::{
 pub(super) struct HistoryErasure {
     /// The device ID.
     device: String,
-    /// The data that arrived before this time is unreadable.
+    /// The data that arrived before this time is unreadable in this cluster.
     erased_before: Moment,
     /// Whether the data is also removed from the history files of all nodes, from their archives and from ClickHouse.
     purged: bool,
     /// Whether the latest values and the shadow history are also removed from the Raft logs, snapshots and state files.
     scrubbed: bool,
+    /// Whether the data is also unreadable at all linked sites. Each site has its own purge and scrub.
+    confirmed_by_sites: bool,
+    /// The linked sites that have not confirmed the erasure. Empty for a device, and for a caller with a device scope.
+    pending_sites: Vec<String>,
 }
 
 impl HistoryErasure {
@@ -40,6 +44,8 @@ impl HistoryErasure {
             erased_before: status.cutoff.into(),
             purged: status.is_purged,
             scrubbed: status.is_scrubbed,
+            confirmed_by_sites: status.pending_sites.is_empty(),
+            pending_sites: status.pending_sites,
         }
     }
 }
@@ -49,6 +55,7 @@ impl HistoryErasure {
 /// Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
 /// the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
 /// all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
+/// Each linked site erases its data in its next exchange, if it runs release 0.4.
 #[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}/history",
@@ -57,7 +64,7 @@ impl HistoryErasure {
     operation_id = "eraseDeviceHistory",
     tag = "history",
     params(DevicePath),
-    responses((status = 202, description = "The data is unreadable, and its purge is pending", body = HistoryErasure), WriteErrors)
+    responses((status = 202, description = "The data is unreadable in this cluster, and its purge is pending", body = HistoryErasure), WriteErrors)
 )]
 pub(super) async fn erase(
     State(context): State<Context>,
@@ -72,7 +79,7 @@ pub(super) async fn erase(
 
 /// Get the state of the latest erasure of a device's history.
 ///
-/// Umbel forgets a purged erasure after 30 days.
+/// Umbel forgets a purged erasure after 30 days, once all linked sites have confirmed it.
 #[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/history/erasure",
@@ -100,7 +107,13 @@ pub(super) async fn status(
                 "the history of `{id}` was not erased in the last 30 days"
             ))
         })?;
-    Ok(Json(HistoryErasure::new(subject.id, status)))
+
+    let mut erasure = HistoryErasure::new(subject.id, status);
+    let is_restricted = subject.target.since.millis() > 0;
+    if is_restricted {
+        erasure.pending_sites.clear();
+    }
+    Ok(Json(erasure))
 }
 
 /// Rejects a caller with a device scope, because the ID can have history from outside that scope.

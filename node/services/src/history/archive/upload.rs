@@ -145,7 +145,7 @@ impl Uploader {
             let log = self.cluster.0.fleet.erasures().read();
             let oldest = log.after(purged.max(log.progress().purged)).next();
             let is_late =
-                oldest.is_some_and(|oldest| now.since(oldest.cutoff) > STORE_PURGE_TIMEOUT);
+                oldest.is_some_and(|oldest| now.since(oldest.recorded_at()) > STORE_PURGE_TIMEOUT);
             if log.progress().recorded <= purged || (has_files && !is_late) {
                 return Ok(());
             }

@@ -10,6 +10,7 @@ mod disabled;
 mod empty_flag;
 pub(crate) mod rpc;
 pub(crate) mod scrub;
+pub(crate) mod sites;
 mod task;
 
 use std::{
@@ -51,8 +52,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const LOAD_BACKOFF: Duration = Duration::from_secs(10);
 /// A purge rewrites whole files or parts, so one covers the erasures of this period.
 pub(super) const PURGE_INTERVAL: Duration = Duration::from_hours(6);
+const INCOMPLETE_LOG: &str = "the erasure log is not rebuilt yet after a repair or a restore, which needs a leader for every shard: \
+    retry, or run `umbel ctl shard list --trouble`";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ErasureStatus {
     /// The data that arrived earlier is unreadable.
     pub cutoff: Timestamp,
@@ -60,6 +63,8 @@ pub struct ErasureStatus {
     pub is_purged: bool,
     /// The data has also left the Raft logs, snapshots and state files.
     pub is_scrubbed: bool,
+    /// The linked sites that have not confirmed the erasure. The other fields describe this cluster.
+    pub pending_sites: Vec<String>,
 }
 
 pub struct Erasures {
@@ -97,7 +102,7 @@ impl Erasures {
         self.refresh().await?;
         if self.log().count() >= ERASURES_MAX {
             return conflict(&format!(
-                "the cluster has reached its limit of {ERASURES_MAX} recent erasures: retry when older ones are purged"
+                "the cluster has reached its limit of {ERASURES_MAX} recent erasures: retry when older ones are purged, and every linked site has confirmed them"
             ));
         }
         Ok(())
@@ -111,6 +116,7 @@ impl Erasures {
         device: &DeviceId,
     ) -> Result<ErasureStatus, ServiceError> {
         self.ensure_available().await?;
+        let pending_sites = self.linked_sites().await?;
         let cutoff = self.cluster.0.clock.shared() + CLOCK_MARGIN;
         // A report that follows the response must arrive after the cutoff on every node.
         let respond_at = Instant::now() + 2 * CLOCK_MARGIN;
@@ -141,6 +147,7 @@ impl Erasures {
             cutoff,
             is_purged: false,
             is_scrubbed: false,
+            pending_sites,
         })
     }
 
@@ -149,18 +156,34 @@ impl Erasures {
         if self.is_supported() {
             self.refresh().await?;
         }
+        let latest = self.log().latest(device.as_str()).cloned();
+        let Some(erasure) = latest else {
+            return Ok(None);
+        };
+
+        let pending_sites = Box::pin(self.pending_sites(&erasure)).await?;
         let log = self.log();
-        Ok(log.latest(device.as_str()).map(|erasure| ErasureStatus {
+        Ok(Some(ErasureStatus {
             cutoff: erasure.cutoff,
             is_purged: erasure.number <= log.progress().purged,
             is_scrubbed: erasure.number <= log.progress().scrubbed,
+            pending_sites,
         }))
+    }
+
+    /// Copies the pending erasures to another shard, if the log is unavailable.
+    pub async fn preserve(&self) {
+        if let Err(error) = Box::pin(self.fleet.preserve_erasures()).await {
+            tracing::warn!(%error, "cannot copy the pending erasures while shard 0 is unavailable: a partial backup can lack them");
+        }
     }
 
     /// Updates this node's copy of the log for a request. Without an owner, a stale copy applies.
     pub(crate) async fn load(&self) -> Result<(), ServiceError> {
         let next_load = *self.next_load.lock();
-        if self.is_supported() && Instant::now() >= next_load {
+        let fleet = self.fleet.local();
+        if self.is_supported() && (Instant::now() >= next_load || fleet.is_erasure_log_incomplete())
+        {
             match timeout(STEP_TIMEOUT, self.refresh()).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(_)) => {},
@@ -168,7 +191,11 @@ impl Erasures {
             }
         }
 
-        if let Err(error) = self.fleet.local().load_local_erasures()
+        let loaded = fleet.load_local_erasures();
+        if self.is_supported() && fleet.is_erasure_log_incomplete() {
+            return Err(ServiceError::from(Refused::Unavailable).with_detail(INCOMPLETE_LOG));
+        }
+        if let Err(error) = loaded
             && self.is_supported()
             && !self.is_loaded.load(SeqCst)
             && !self.cluster.0.history.empty_log.is_set().await
@@ -222,7 +249,7 @@ impl Erasures {
         Ok(())
     }
 
-    fn is_supported(&self) -> bool {
+    pub(crate) fn is_supported(&self) -> bool {
         self.cluster.supports::<AnnounceErasure>()
     }
 

@@ -9,10 +9,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, streams::Erasure};
 
 use super::{
-    ERASURES_MAX, Erasures, PURGE_INTERVAL, STEP_TIMEOUT, audit::AuditRedaction,
+    ERASURES_MAX, Erasures, INCOMPLETE_LOG, PURGE_INTERVAL, STEP_TIMEOUT, audit::AuditRedaction,
     clickhouse::ClickHousePurge, rpc::GetPurged,
 };
 
@@ -38,6 +38,7 @@ struct Purger {
     /// The position up to which the devices' shards have confirmed the erasures.
     cleared_position: u64,
     audit: AuditRedaction,
+    completed_repairs: Option<u32>,
     next_expiry: Instant,
     /// Has its own pauses, so that pending erasures do not delay the expiry.
     recheck: ClickHousePurge,
@@ -55,6 +56,7 @@ impl Erasures {
             attempted_position: 0,
             cleared_position: 0,
             audit: AuditRedaction::default(),
+            completed_repairs: None,
             next_expiry: Instant::now(),
             recheck: ClickHousePurge::default(),
             outcome: Ok(()),
@@ -80,10 +82,7 @@ impl Purger {
             return Ok(Next::Scheduled);
         }
 
-        if let Err(error) = erasures.refresh().await {
-            // Other alerts report a shard without an owner.
-            tracing::debug!(%error, "cannot read the erasure log from its owner");
-        }
+        self.refresh().await?;
         let has_replica = erasures.fleet.local().load_local_erasures().is_ok();
         erasures.update_empty_flag(has_replica).await;
         if erasures.log().count() == 0 {
@@ -122,6 +121,29 @@ impl Purger {
             TaskError::Failed(format!("cannot purge erased history: {error:#}"))
         })?;
         Ok(Next::Scheduled)
+    }
+
+    async fn refresh(&mut self) -> Result<(), TaskError> {
+        let erasures = self.erasures.as_ref();
+        let completed_repairs = erasures.cluster.completed_repairs();
+        if completed_repairs != self.completed_repairs {
+            // A repair can undo the steps that a shard has confirmed.
+            self.completed_repairs = completed_repairs;
+            self.cleared_position = 0;
+            self.audit = AuditRedaction::default();
+        }
+
+        let Err(error) = erasures.refresh().await else {
+            return Ok(());
+        };
+        // Other alerts report a shard without an owner.
+        tracing::debug!(%error, "cannot read the erasure log from its owner");
+        let is_incomplete = erasures.fleet.local().is_erasure_log_incomplete();
+        erasures.preserve().await;
+        if is_incomplete {
+            return Err(TaskError::Failed(INCOMPLETE_LOG.to_owned()));
+        }
+        Ok(())
     }
 
     async fn purge_stores(&mut self) -> Result<(), String> {
@@ -193,9 +215,9 @@ impl Purger {
             .log()
             .after(progress.purged)
             .next()
-            .map(|erasure| erasure.cutoff);
+            .map(Erasure::recorded_at);
         ensure!(
-            oldest.is_none_or(|cutoff| now.since(cutoff) < DEADLINE),
+            oldest.is_none_or(|recorded_at| now.since(recorded_at) < DEADLINE),
             "an erasure is overdue, and waits for {}",
             Vec::from_iter(unfinished).join(", ")
         );
@@ -215,7 +237,7 @@ impl Purger {
             let purged = log.progress().purged;
             let old = log
                 .after(0)
-                .take_while(|entry| entry.number <= purged && now.since(entry.cutoff) > age);
+                .take_while(|entry| entry.number <= purged && now.since(entry.recorded_at()) > age);
             old.last().map(|erasure| erasure.number)
         };
 
@@ -228,6 +250,14 @@ impl Purger {
         let Some(expired) = expired else {
             return Ok(());
         };
+
+        // Sites read their orders from the log.
+        let expired = expired.min(Box::pin(erasures.confirmed_by_sites()).await?);
+        let oldest = erasures.log().after(0).next().map(|entry| entry.number);
+        if oldest.is_none_or(|oldest| oldest > expired) {
+            self.next_expiry = Instant::now() + RETRY_PAUSE;
+            return Ok(());
+        }
 
         if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
             // A late insert or a restore can have brought rows back, which only the log hides.

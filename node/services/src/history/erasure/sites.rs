@@ -1,0 +1,271 @@
+//! Erasures across site links. Each site follows the cloud's log, and reports its position.
+//!
+//! Every site gets every erasure, because a site keeps the history of a device that has moved or is
+//! deleted, and the cloud has no record of that.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use umbel_actors::{KvStore, Refused};
+use umbel_core::{
+    ids::DeviceId,
+    sites::SyncSide,
+    streams::{Erasure, ErasureLog},
+    time::Timestamp,
+};
+
+use super::{Erasures, STEP_TIMEOUT, rpc::AnnounceErasure};
+
+const ORDERS_PER_PAGE: usize = 128;
+
+/// An erasure on its way to a site. Part of the wire format.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ErasureOrder {
+    /// The position in the cloud's log.
+    pub(crate) number: u64,
+    pub(crate) device: DeviceId,
+    /// The time since the cutoff. Unlike a timestamp, it does not depend on the site's clock.
+    pub(crate) age_ms: u64,
+}
+
+impl ErasureOrder {
+    pub(crate) const fn age(&self) -> Duration {
+        Duration::from_millis(self.age_ms)
+    }
+
+    /// A device that the cloud has deleted reports to its site until the deletion arrives there, so
+    /// an ID without a record loses all its history.
+    const fn cutoff(&self, received_at: Timestamp, has_record: bool) -> Timestamp {
+        if has_record {
+            Timestamp::from_millis(received_at.millis().saturating_sub(self.age_ms))
+        } else {
+            received_at
+        }
+    }
+}
+
+/// The progress of a site in the cloud's log. Both sides store it as JSON. The site's position is
+/// authoritative, so that a restored site repeats the erasures that it has lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct SiteCursor {
+    position: u64,
+    /// In the cloud: earlier erasures do not apply to the site.
+    linked_at_ms: u64,
+}
+
+impl SiteCursor {
+    fn parse(stored: Option<&str>) -> Self {
+        stored
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
+    }
+
+    const fn lacks(self, erasure: &Erasure) -> bool {
+        erasure.number > self.position && erasure.cutoff.millis() >= self.linked_at_ms
+    }
+
+    /// Stops at the recorded position, because later entries can have gaps between them.
+    fn pending(self, log: &ErasureLog) -> impl Iterator<Item = &Erasure> {
+        let recorded = log.progress().recorded;
+        log.after(self.position.max(self.linked_at_ms.saturating_sub(1)))
+            .take_while(move |erasure| erasure.number <= recorded)
+            .filter(move |erasure| self.lacks(erasure))
+    }
+}
+
+fn key(site: &str) -> String {
+    format!("site-erasures/{site}")
+}
+
+impl Erasures {
+    /// In the cloud: exempts a new site from earlier erasures. Keeps the cursor of a link that was lost with shard 0.
+    pub(crate) async fn add_site(&self, site: &str) -> Result<(), Refused> {
+        let now = self.cluster.0.clock.shared();
+        let start = |cursor: &mut SiteCursor| {
+            if *cursor == SiteCursor::default() {
+                cursor.linked_at_ms = now.millis();
+            }
+        };
+        self.update_cursor(site, start).await.map(drop)
+    }
+
+    pub(crate) async fn forget_site(&self, site: &str) -> Result<(), Refused> {
+        let reset = |cursor: &mut SiteCursor| *cursor = SiteCursor::default();
+        self.update_cursor(site, reset).await.map(drop)
+    }
+
+    /// In the cloud: records the position of a site, and returns its next orders.
+    pub(crate) async fn next_orders(
+        &self,
+        site: &str,
+        position: u64,
+    ) -> Result<Vec<ErasureOrder>, Refused> {
+        if !self.is_supported() {
+            return Ok(Vec::new());
+        }
+        let cursor = self
+            .update_cursor(site, |cursor| cursor.position = position)
+            .await?;
+        self.refresh().await?;
+
+        let now = self.cluster.0.clock.shared();
+        let log = self.log();
+        let orders = cursor.pending(&log).map(|erasure| ErasureOrder {
+            number: erasure.number,
+            device: erasure.device.clone(),
+            age_ms: now.millis().saturating_sub(erasure.cutoff.millis()),
+        });
+        Ok(orders.take(ORDERS_PER_PAGE).collect())
+    }
+
+    /// At a site: returns the number of the last applied order.
+    pub(crate) async fn site_position(&self, site: &str) -> Result<u64, Refused> {
+        Ok(self.cursor(site).await?.position)
+    }
+
+    /// At a site: makes the data unreadable, and then advances the position.
+    pub(crate) async fn apply_orders(
+        &self,
+        site: &str,
+        orders: &[ErasureOrder],
+        received_at: Timestamp,
+    ) -> Result<(), Refused> {
+        let mut erasures = Vec::new();
+        for order in orders {
+            let has_record = Box::pin(self.fleet.device(&order.device)).await?.is_some();
+            erasures.push(Erasure {
+                number: 0,
+                device: order.device.clone(),
+                cutoff: order.cutoff(received_at, has_record),
+            });
+        }
+        self.fleet.merge_erasures(erasures).await?;
+        self.refresh().await?;
+
+        let mut clears = Vec::new();
+        for order in orders {
+            clears.push(self.announce_and_clear(&order.device));
+        }
+        try_join_all(clears).await?;
+        self.wake.notify_one();
+
+        if let Some(last) = orders.last() {
+            self.update_cursor(site, |cursor| cursor.position = last.number)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn announce_and_clear(&self, device: &DeviceId) -> Result<(), Refused> {
+        let latest = self.log().latest(device.as_str()).cloned();
+        let erasure = latest.ok_or(Refused::Unavailable)?;
+        let announcement = AnnounceErasure(erasure.clone());
+        drop(self.cluster.call_all(announcement, STEP_TIMEOUT).await);
+        self.fleet.clear_erased_device(erasure).await
+    }
+
+    pub(super) async fn linked_sites(&self) -> Result<Vec<String>, Refused> {
+        let store = self.fleet.sites()?;
+        let (mut links, _) = Box::pin(store.links(None)).await?;
+        links.retain(|_, link| link.side() == SyncSide::Cloud && link.is_joined());
+        Ok(links.into_keys().collect())
+    }
+
+    /// Includes a site whose cursor is unavailable.
+    pub(super) async fn pending_sites(&self, erasure: &Erasure) -> Result<Vec<String>, Refused> {
+        let mut checks = Vec::new();
+        for site in self.linked_sites().await? {
+            checks.push(async move {
+                let cursor = self.cursor(&site).await.unwrap_or_default();
+                cursor.lacks(erasure).then_some(site)
+            });
+        }
+        Ok(join_all(checks).await.into_iter().flatten().collect())
+    }
+
+    /// Returns the position up to which no site needs the log.
+    pub(super) async fn confirmed_by_sites(&self) -> Result<u64, Refused> {
+        let mut position = u64::MAX;
+        for site in self.linked_sites().await? {
+            let cursor = self.cursor(&site).await?;
+            let first = cursor
+                .pending(&self.log())
+                .next()
+                .map(|erasure| erasure.number);
+            position = first.map_or(position, |first| position.min(first - 1));
+        }
+        Ok(position)
+    }
+
+    async fn cursor(&self, site: &str) -> Result<SiteCursor, Refused> {
+        let stored = self.fleet.kv()?.get(&key(site)).await?;
+        Ok(SiteCursor::parse(stored.as_deref()))
+    }
+
+    /// Fails after a conflict, which is rare: a site makes one call at a time.
+    async fn update_cursor(
+        &self,
+        site: &str,
+        update: impl FnOnce(&mut SiteCursor),
+    ) -> Result<SiteCursor, Refused> {
+        let store = self.fleet.kv()?;
+        let key = key(site);
+        let stored = store.get(&key).await?;
+        let before = SiteCursor::parse(stored.as_deref());
+        let mut cursor = before;
+        update(&mut cursor);
+        if cursor == before || !self.is_supported() {
+            return Ok(before);
+        }
+
+        let text = json!(cursor).to_string();
+        let stored = store.swap(&key, stored, text, KvStore::FOREVER).await?;
+        let is_stored = SiteCursor::parse(stored.as_deref()) == cursor;
+        is_stored.then_some(cursor).ok_or(Refused::Overloaded)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::streams::ErasurePage;
+
+    use super::*;
+
+    #[test]
+    fn a_registered_device_keeps_its_later_reports_on_any_clock() {
+        let order = ErasureOrder {
+            number: 1,
+            device: DeviceId::parse("d").unwrap(),
+            age_ms: 30,
+        };
+        for (now, has_record, cutoff) in [(100, true, 70), (900, true, 870), (100, false, 100)] {
+            assert_eq!(
+                order
+                    .cutoff(Timestamp::from_millis(now), has_record)
+                    .millis(),
+                cutoff
+            );
+        }
+    }
+
+    #[test]
+    fn a_site_gets_the_unconfirmed_erasures_since_its_link_without_gaps() {
+        let mut page = ErasurePage::default();
+        page.progress.recorded = 40;
+        for (number, cutoff) in [(20, 20), (30, 5), (40, 15), (50, 50)] {
+            page.erasures.push(Erasure {
+                number,
+                device: DeviceId::parse(&format!("d{number}")).unwrap(),
+                cutoff: Timestamp::from_millis(cutoff),
+            });
+        }
+        let mut log = ErasureLog::default();
+        log.apply(page);
+
+        let cursor = SiteCursor::parse(Some(r#"{"position":20,"linked_at_ms":10}"#));
+        let numbers: Vec<_> = cursor.pending(&log).map(|erasure| erasure.number).collect();
+        assert_eq!(numbers, [40]);
+    }
+}
