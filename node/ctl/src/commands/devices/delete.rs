@@ -32,7 +32,7 @@ pub(super) async fn run(
 ) -> Result<CommandOutput, CommandError> {
     if let [id] = args.ids.as_slice() {
         delete(client, id, args, 0).await?;
-        let note = Box::pin(erasure_note(client, args, id)).await;
+        let note = Box::pin(fetch_erasure_note(client, args, id)).await;
         return Ok(stderr_output(format!("{id} is deleted\n{note}")));
     }
 
@@ -91,7 +91,7 @@ pub(super) async fn run(
         && let Some(last) = ids.last()
     {
         return Ok(CommandOutput {
-            stderr: Box::pin(erasure_note(client, args, last)).await,
+            stderr: Box::pin(fetch_erasure_note(client, args, last)).await,
             ..result("deleted")
         });
     }
@@ -103,11 +103,19 @@ pub(super) async fn run(
     })
 }
 
-async fn erasure_note(client: &Client, args: &DeleteArgs, id: &str) -> String {
-    if !args.history {
+async fn fetch_erasure_note(client: &Client, args: &DeleteArgs, id: &str) -> String {
+    let sites = if args.history {
+        erase::sites_note(client, id).await
+    } else {
+        String::new()
+    };
+    erasure_note(args.history, id, &sites)
+}
+
+fn erasure_note(is_erased: bool, id: &str, sites: &str) -> String {
+    if !is_erased {
         return String::new();
     }
-    let sites = erase::sites_note(client, id).await;
     let place = if sites.is_empty() {
         ""
     } else {
@@ -186,7 +194,7 @@ mod tests {
 
     #[test]
     fn only_an_erasure_names_its_status_command() {
-        assert!(erasure_note(true, "oven").contains("erase-history oven --status"));
-        assert_eq!(erasure_note(false, "oven"), "");
+        assert!(erasure_note(true, "oven", "").contains("erase-history oven --status"));
+        assert_eq!(erasure_note(false, "oven", ""), "");
     }
 }
