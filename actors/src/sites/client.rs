@@ -12,8 +12,9 @@ use umbel_core::{
 use super::{
     owner::LINK_SHARD,
     rpc::{
-        ConflictPage, CountBacklog, GetLinks, Incoming, Job, LinkedSite, LogConflict, OutboxBatch,
-        RunDeviceJob, RunShardTask, RunSiteJob, SiteResponse, SwapLink, Task, Ticket, Verdict,
+        ConflictPage, CountBacklog, GetLinks, HasSynced, Incoming, Job, LinkedSite, LogConflict,
+        OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteResponse, SwapLink, Task, Ticket,
+        Verdict,
     },
 };
 use crate::{
@@ -151,6 +152,15 @@ impl SiteStore {
             job: Job::Review(link.clone()),
         };
         extract(self.0.0.call(request).await?)
+    }
+
+    /// Whether the device belongs to the site, or did so before its move or deletion.
+    pub async fn has_synced(&self, site: &str, device: &DeviceId) -> Result<bool, Refused> {
+        let request = HasSynced {
+            site: site.to_owned(),
+            device: device.clone(),
+        };
+        Box::pin(self.0.0.call(request)).await
     }
 
     /// Whether the device was moved away from the site and the site has not acknowledged the move.

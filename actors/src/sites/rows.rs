@@ -141,6 +141,13 @@ pub(crate) fn replica_prefix(site: &str, device: Option<&DeviceId>) -> String {
     }
 }
 
+/// Includes tombstones, which remain until the site is unlinked.
+pub(super) fn has_replica(rows: Rows<'_>, site: &str, device: &DeviceId) -> Result<bool, Refused> {
+    let prefix = replica_prefix(site, Some(device));
+    let first = rows.scan(Table::Replica, prefix.as_bytes(), None, 1)?;
+    Ok(!first.is_empty())
+}
+
 pub(crate) fn item_key(item: &SyncItem) -> String {
     match item {
         SyncItem::Device(device) => format!("d{device}\0"),

@@ -15,7 +15,7 @@ use super::{
     bulk,
     owner::{self, LINK_SHARD},
     queries,
-    rows::SiteWrites,
+    rows::{self, SiteWrites},
 };
 use crate::{
     device::sync,
@@ -35,6 +35,7 @@ requests! {
         DeviceJob(RunDeviceJob) since V0_2,
         LogConflict(LogConflict) since V0_2,
         SiteJob(RunSiteJob) since V0_2,
+        HasSynced(HasSynced) since V0_4,
     }
 }
 
@@ -299,6 +300,28 @@ impl Rpc for LogConflict {
         changes.log(&self.conflict, self.was_found_here)?;
         bulk::commit(shard, shard.term()?, changes.writes).await?;
         Ok(true)
+    }
+}
+
+/// Checks whether a device belongs to a site, or did so before its move or deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HasSynced {
+    pub site: String,
+    pub device: DeviceId,
+}
+
+impl Rpc for HasSynced {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.device.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_of_key(self.device.as_str());
+        let term = shard.term()?;
+        let has_replica = rows::has_replica(shard.rows(), &self.site, &self.device)?;
+        shard.ensure_term(term).map(|()| has_replica)
     }
 }
 

@@ -19,9 +19,9 @@ use umbel_storage::{
 use super::{
     rows::{OutboxEntry, StoredReplica},
     rpc::{
-        Change, ConflictPage, CountBacklog, GetLinks, Incoming, Job, LinkedSite, LogConflict,
-        OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteRequest, SiteResponse, SwapLink,
-        Task, Ticket, Verdict,
+        Change, ConflictPage, CountBacklog, GetLinks, HasSynced, Incoming, Job, LinkedSite,
+        LogConflict, OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteRequest,
+        SiteResponse, SwapLink, Task, Ticket, Verdict,
     },
     state::SiteMark,
 };
@@ -56,6 +56,15 @@ fn conflict() -> Conflict {
         clash,
         NOW,
     )
+}
+
+#[test]
+fn membership_request_encoding_is_stable() {
+    let request = SiteRequest::HasSynced(HasSynced {
+        site: "s".to_owned(),
+        device: device("d"),
+    });
+    assert_eq!(hex(&request), "010701730164");
 }
 
 #[test]

@@ -139,7 +139,9 @@ fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
         |id: &str| get(site, &format!("devices/{id}/history?metric=n"))["points"][0].is_object();
     let has_versions =
         |id: &str| get(site, &format!("{}/versions", shadow(id)))["items"][0].is_object();
-    for id in ["erased", "deleted", "kept"] {
+    // The site's device with this ID is unrelated to the cloud's.
+    write(pair.cloud(), "PUT", "devices/taken", &json!({}));
+    for id in ["erased", "deleted", "kept", "taken"] {
         write(site, "PUT", &format!("devices/{id}"), &json!({}));
         site.update_with_retry(id, &json!({"n": 1}));
         let mut device = site.connect(Session::new(id));
@@ -149,7 +151,11 @@ fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
     pair.sync();
 
     pair.line.cut();
-    for command in ["erase-history erased", "delete deleted --shadows --history"] {
+    for command in [
+        "erase-history taken",
+        "erase-history erased",
+        "delete deleted --shadows --history",
+    ] {
         let output = shell_ok(pair.cloud(), &format!("umbel ctl device {command} 2>&1"));
         assert!(output.contains("pending at site hq"), "{output}");
     }
@@ -162,5 +168,7 @@ fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
         assert_eq!(status["confirmed_by_sites"], true, "{status}");
         assert!(!has_sample(id) && !has_versions(id), "{id}");
     }
-    assert!(has_sample("kept") && has_versions("kept"));
+    for id in ["kept", "taken"] {
+        assert!(has_sample(id) && has_versions(id), "{id}");
+    }
 }

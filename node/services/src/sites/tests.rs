@@ -121,11 +121,14 @@ fn deletion_encoding_is_stable() {
 fn erasure_encoding_is_stable() {
     let order = ErasureOrder {
         number: 7,
-        device: DeviceId::parse("d").unwrap(),
+        device: DeviceId::parse("d").ok(),
         age_ms: 5,
     };
     assert_eq!(hex(&SiteRequest::Erasures(7)), "010f07");
-    assert_eq!(hex(&CloudResponse::Erasures(vec![order])), "010c0107016405");
+    assert_eq!(
+        hex(&CloudResponse::Erasures(vec![order])),
+        "010c010701016405"
+    );
 }
 
 #[test]

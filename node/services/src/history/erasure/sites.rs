@@ -1,7 +1,7 @@
 //! Erasures across site links. Each site follows the cloud's log, and reports its position.
 //!
-//! Every site gets every erasure, because a site keeps the history of a device that has moved or is
-//! deleted, and the cloud has no record of that.
+//! A site learns only the IDs of its present and former devices. It confirms every position, because
+//! the cloud knows all devices of a site only after a sync.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ const ORDERS_PER_PAGE: usize = 128;
 pub(crate) struct ErasureOrder {
     /// The position in the cloud's log.
     pub(crate) number: u64,
-    pub(crate) device: DeviceId,
+    /// `None` if the device never belonged to the site. The order then only advances the position.
+    pub(crate) device: Option<DeviceId>,
     /// The time since the cutoff. Unlike a timestamp, it does not depend on the site's clock.
     pub(crate) age_ms: u64,
 }
@@ -35,14 +36,8 @@ impl ErasureOrder {
         Duration::from_millis(self.age_ms)
     }
 
-    /// A device that the cloud has deleted reports to its site until the deletion arrives there, so
-    /// an ID without a record loses all its history.
-    const fn cutoff(&self, received_at: Timestamp, has_record: bool) -> Timestamp {
-        if has_record {
-            Timestamp::from_millis(received_at.millis().saturating_sub(self.age_ms))
-        } else {
-            received_at
-        }
+    const fn cutoff(&self, received_at: Timestamp) -> Timestamp {
+        Timestamp::from_millis(received_at.millis().saturating_sub(self.age_ms))
     }
 }
 
@@ -110,14 +105,28 @@ impl Erasures {
             .await?;
         self.refresh().await?;
 
+        let page: Vec<_> = cursor
+            .pending(&self.log())
+            .take(ORDERS_PER_PAGE)
+            .cloned()
+            .collect();
+        let store = self.fleet.sites()?;
+        let mut checks = Vec::new();
+        for erasure in &page {
+            checks.push(store.has_synced(site, &erasure.device));
+        }
+        let memberships = try_join_all(checks).await?;
+
         let now = self.cluster.0.clock.shared();
-        let log = self.log();
-        let orders = cursor.pending(&log).map(|erasure| ErasureOrder {
-            number: erasure.number,
-            device: erasure.device.clone(),
-            age_ms: now.millis().saturating_sub(erasure.cutoff.millis()),
-        });
-        Ok(orders.take(ORDERS_PER_PAGE).collect())
+        let mut orders = Vec::new();
+        for (erasure, is_member) in page.iter().zip(memberships) {
+            orders.push(ErasureOrder {
+                number: erasure.number,
+                device: is_member.then(|| erasure.device.clone()),
+                age_ms: now.millis().saturating_sub(erasure.cutoff.millis()),
+            });
+        }
+        Ok(orders)
     }
 
     /// At a site: returns the number of the last applied order.
@@ -134,19 +143,20 @@ impl Erasures {
     ) -> Result<(), Refused> {
         let mut erasures = Vec::new();
         for order in orders {
-            let has_record = Box::pin(self.fleet.device(&order.device)).await?.is_some();
-            erasures.push(Erasure {
-                number: 0,
-                device: order.device.clone(),
-                cutoff: order.cutoff(received_at, has_record),
-            });
+            if let Some(device) = &order.device {
+                erasures.push(Erasure {
+                    number: 0,
+                    device: device.clone(),
+                    cutoff: order.cutoff(received_at),
+                });
+            }
         }
-        self.fleet.merge_erasures(erasures).await?;
+        self.fleet.merge_erasures(erasures.clone()).await?;
         self.refresh().await?;
 
         let mut clears = Vec::new();
-        for order in orders {
-            clears.push(self.announce_and_clear(&order.device));
+        for erasure in &erasures {
+            clears.push(self.announce_and_clear(&erasure.device));
         }
         try_join_all(clears).await?;
         self.wake.notify_one();
@@ -210,13 +220,17 @@ impl Erasures {
         site: &str,
         update: impl FnOnce(&mut SiteCursor),
     ) -> Result<SiteCursor, Refused> {
+        if !self.is_supported() {
+            return Ok(SiteCursor::default());
+        }
+
         let store = self.fleet.kv()?;
         let key = key(site);
         let stored = store.get(&key).await?;
         let before = SiteCursor::parse(stored.as_deref());
         let mut cursor = before;
         update(&mut cursor);
-        if cursor == before || !self.is_supported() {
+        if cursor == before {
             return Ok(before);
         }
 
@@ -234,19 +248,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registered_device_keeps_its_later_reports_on_any_clock() {
+    fn a_device_keeps_its_later_reports_on_any_clock() {
         let order = ErasureOrder {
             number: 1,
-            device: DeviceId::parse("d").unwrap(),
+            device: DeviceId::parse("d").ok(),
             age_ms: 30,
         };
-        for (now, has_record, cutoff) in [(100, true, 70), (900, true, 870), (100, false, 100)] {
-            assert_eq!(
-                order
-                    .cutoff(Timestamp::from_millis(now), has_record)
-                    .millis(),
-                cutoff
-            );
+        for (now, cutoff) in [(100, 70), (900, 870)] {
+            assert_eq!(order.cutoff(Timestamp::from_millis(now)).millis(), cutoff);
         }
     }
 
