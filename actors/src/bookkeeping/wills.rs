@@ -85,6 +85,15 @@ impl Wills {
             .is_some_and(|is_published| !*is_published.borrow())
     }
 
+    /// Returns `true` if this process has published the will, and has not committed that yet.
+    pub(crate) fn is_published(&self, id: &WillId) -> bool {
+        let state = self.0.lock();
+        state
+            .published
+            .get(id)
+            .is_some_and(|is_published| *is_published.borrow())
+    }
+
     /// Forgets a will whose completion is committed.
     pub(crate) fn confirmed(&self, id: &WillId) {
         self.0.lock().published.remove(id);

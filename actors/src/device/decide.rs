@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tracing::debug;
 use umbel_core::{
     changes::Author,
+    cluster::Release,
     device::{self, Change, DeviceRecord, Effect, Input, Link, RecordChange, Reply, Rules},
     ids::{SessionEpoch, Term},
     message::Message,
@@ -190,10 +191,9 @@ impl CommandContext<'_> {
             }
 
             // The gateway retries. Waiting here would delay the other connects of the batch.
-            let now = self.shard.common.clock.shared();
             if cache
                 .record()
-                .is_some_and(|record| record.awaits_will_delivery(now))
+                .is_some_and(|record| self.awaits_will_delivery(record))
             {
                 return Err(Refused::TooManyInFlight);
             }
@@ -204,6 +204,16 @@ impl CommandContext<'_> {
             self.shard.dedup.set_published(&dedup.id);
         }
         Ok(reply)
+    }
+
+    /// Whether a connect must wait. A gateway before 0.4 would reject the client instead of retrying.
+    fn awaits_will_delivery(&self, record: &DeviceRecord) -> bool {
+        let common = &self.shard.common;
+        let is_undelivered = |epoch| !common.wills.is_published(&(self.slot.id().clone(), epoch));
+        record
+            .awaited_wills(common.clock.shared())
+            .any(is_undelivered)
+            && common.oldest_release() >= Release::V0_4
     }
 
     /// Resolves any in-doubt write and loads the record if it is not cached.

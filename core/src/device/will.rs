@@ -23,11 +23,12 @@ const REPLACEMENT_MARK: Timestamp = Timestamp::from_millis(1);
 const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 impl DeviceRecord {
-    /// Whether a connect must wait, because its messages could overtake the client's last will.
-    pub fn awaits_will_delivery(&self, now: Timestamp) -> bool {
-        self.pending_wills.iter().any(|pending| {
+    /// Returns the unconfirmed wills that a connect waits for, because its messages could overtake them.
+    pub fn awaited_wills(&self, now: Timestamp) -> impl Iterator<Item = SessionEpoch> {
+        let awaited = self.pending_wills.iter().filter(move |pending| {
             pending.sent && pending.due <= now && now.since(pending.due) < CONNECT_DELAY_MAX
-        })
+        });
+        awaited.map(|pending| pending.epoch)
     }
 }
 

@@ -11,6 +11,7 @@ use umbel_core::{
     device::{DisconnectReason, Presence},
     ids::ShardId,
 };
+use umbel_storage::ProposeError;
 
 use super::{
     super::{connect_request, eventually, will},
@@ -69,7 +70,8 @@ fn stall_wills(net: &TestCluster) -> watch::Sender<bool> {
 
 #[tokio::test]
 async fn a_reconnect_waits_for_the_previous_will_for_a_bounded_time() {
-    for is_delivered in [true, false] {
+    // Node 3 owns the shard.
+    for (gateway, is_delivered) in [(2, true), (3, false)] {
         let net = TestCluster::new(3).await;
         let epoch = net
             .connect(1, "d", connect_request(Some(will("bye", 0))))
@@ -79,19 +81,60 @@ async fn a_reconnect_waits_for_the_previous_will_for_a_bounded_time() {
             net.disconnect(1, "d", epoch.expect("admitted"), LOST).await,
             Ok(())
         );
-        assert!(net.connect(2, "d", connect_request(None)).await.is_err());
+        let mut connect = Box::pin(net.connect(gateway, "d", connect_request(None)));
+        let early = tokio::time::timeout(Duration::from_millis(100), &mut connect).await;
+        assert!(early.is_err());
 
         if is_delivered {
             is_over.send_replace(true);
-            settled(&net, "d").await;
         } else {
             net.clock.advance(Duration::from_secs(10));
         }
-        net.connect(2, "d", connect_request(None))
-            .await
-            .expect("admitted");
+        connect.await.expect("admitted");
         assert_eq!(net.count("bye"), 1);
     }
+}
+
+#[tokio::test]
+async fn a_reconnect_waits_for_no_will_while_a_node_is_too_old() {
+    let net = TestCluster::new(3).await;
+    net.node(3).nodes.set_oldest_release(Release::V0_3);
+    let epoch = net
+        .connect(3, "d", connect_request(Some(will("bye", 0))))
+        .await;
+    let _stall = stall_wills(&net);
+    let ended = net.disconnect(3, "d", epoch.expect("admitted"), LOST).await;
+    assert_eq!(ended, Ok(()));
+
+    net.connect(3, "d", connect_request(None))
+        .await
+        .expect("admitted");
+}
+
+#[tokio::test]
+async fn a_reconnect_does_not_wait_for_the_confirmation_of_a_delivered_will() {
+    let net = TestCluster::new(1).await;
+    let epoch = net
+        .connect(1, "d", connect_request(Some(will("bye", 0))))
+        .await;
+    let weak = Arc::downgrade(&net);
+    net.on_publish(move |topic| {
+        if topic == "bye"
+            && let Some(net) = weak.upgrade()
+        {
+            net.ledger.inject_error(Some(ProposeError::StorageFull));
+        }
+        Box::pin(std::future::ready(()))
+    });
+    let ended = net.disconnect(1, "d", epoch.expect("admitted"), LOST).await;
+    assert_eq!(ended, Ok(()));
+    eventually("the will is published", || net.count("bye") == 1).await;
+    net.ledger.inject_error(None);
+
+    net.connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
+    assert_eq!(net.count("bye"), 1);
 }
 
 #[tokio::test]
