@@ -35,8 +35,10 @@ const NO_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Rows of an ended session that are read at a time.
 const PAGE: usize = 256;
 
-/// Delay between attempts to find a member with capacity.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Delay between attempts to find a member with capacity. It starts short, because new messages
+/// compete for the same capacity.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Memory limit for messages that await redistribution. They come from session queues, so the total
 /// rarely exceeds a few queues.
@@ -393,6 +395,7 @@ impl Sessions {
 async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) {
     let mut orphaned_since = None;
     for leftover in leftovers {
+        let started_at = Instant::now();
         loop {
             let Some(sessions) = sessions.upgrade() else {
                 return;
@@ -420,7 +423,8 @@ async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) 
             }
 
             drop(sessions);
-            time::sleep(RETRY_DELAY).await;
+            let delay = (started_at.elapsed() / 10).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+            time::sleep(delay).await;
         }
     }
 }
