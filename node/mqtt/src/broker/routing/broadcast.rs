@@ -297,7 +297,10 @@ impl DeferredFanOut {
                 .await;
             yield_now().await;
         }
-        metrics::dropped(DropReason::NotStored, receivers.len());
+        // The gateway retries an unavailable shard.
+        if outcome != Outcome::Unavailable {
+            metrics::dropped(DropReason::NotStored, receivers.len());
+        }
         completer.complete(outcome);
     }
 

@@ -85,7 +85,11 @@ impl Sessions {
         receipt_slot: Option<u16>,
         outcome: Result<(), ProposeError>,
     ) {
-        if outcome.is_err() {
+        // After an owner change, the gateway retries and reports a final failure.
+        if !matches!(
+            outcome,
+            Ok(()) | Err(ProposeError::NotOwner | ProposeError::Unknown)
+        ) {
             metrics::dropped(DropReason::NotStored, rows.len());
         }
 

@@ -32,6 +32,7 @@ use crate::broker::{
         routes::{self as words, DeliveryOutcome, OwnTopicScope},
     },
     resend::source_of,
+    retry::RetryPolicy,
     routing::Routing,
     settled::Settled,
     ticket::{Outcome, Pending, start_settled},
@@ -63,6 +64,14 @@ impl Routing {
             ));
         }
 
+        if envelope.retry_policy == RetryPolicy::WhileBusy {
+            // No publisher gets this error. The outbox counts a lost will.
+            return pending.map_outcome(|outcome| {
+                let is_lost = outcome == Outcome::Unavailable;
+                metrics::dropped(DropReason::NotStored, is_lost.into());
+                outcome
+            });
+        }
         if envelope.retry_policy.retries() {
             return pending;
         }
