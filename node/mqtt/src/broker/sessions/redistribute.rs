@@ -221,6 +221,8 @@ impl Sessions {
             .await;
         let is_stopping = self.routing.shared_backups.is_stopping();
         match outcome {
+            // The row stays for the shard's next owner.
+            Outcome::NoMatch if is_stopping && leftover.row.is_some() => Some(Outcome::Unavailable),
             Outcome::NoMatch => {
                 // All messages of a group share one timeout while it has no member.
                 let since = orphaned_since.get_or_insert_with(Instant::now);
@@ -257,7 +259,7 @@ impl Sessions {
         let outcome = self.redistribute_one(leftover, orphaned_since).await?;
         if outcome == Outcome::Done {
             self.delete_reassigned(&row.mailbox, row.sequence, permit);
-        } else {
+        } else if outcome == Outcome::NoMatch {
             self.delete_soon(&row.mailbox, row.sequence);
         }
         Some(outcome)
