@@ -14,12 +14,12 @@ use crate::{fleet::LocalFleet, model::Refused, router::FleetRouter, shard::Shard
 
 impl LocalFleet {
     /// Adopts the contracts of the device types that `read` returns.
-    pub fn adopt_contracts(&self, read: impl Fn() -> Resources) {
+    pub fn reload_contracts(&self, read_resources: impl Fn() -> Resources) {
         let contracts = &self.common.contracts;
         loop {
             // A concurrent call may have read a newer catalog. The swap then fails, and the loop reads again.
             let current = contracts.load_full();
-            let Some(next) = current.updated(read()) else {
+            let Some(next) = current.updated(read_resources()) else {
                 return;
             };
 

@@ -34,7 +34,8 @@ pub struct FleetEvent {
     pub kind: FleetEventKind,
     /// Set if the change log has the change.
     #[serde(skip)]
-    pub mark: Option<LogMark>,
+    #[serde(rename = "mark")]
+    pub log_mark: Option<LogMark>,
 }
 
 /// The kind and details of an event.
@@ -164,20 +165,26 @@ impl Feed {
         at: Timestamp,
         device: &ClientId,
         mut events: Vec<FleetEventKind>,
-        mark: Option<LogMark>,
+        log_mark: Option<LogMark>,
     ) {
         let Some(last) = events.pop() else { return };
-        let unfinished = mark.map(|mark| LogMark {
-            complete: mark.before.complete,
-            ..mark
+        let unfinished = log_mark.map(|log_mark| LogMark {
+            complete: log_mark.before.complete,
+            ..log_mark
         });
         for kind in events {
             self.push(at, device.clone(), kind, unfinished);
         }
-        self.push(at, device.clone(), last, mark);
+        self.push(at, device.clone(), last, log_mark);
     }
 
-    fn push(&self, at: Timestamp, device: ClientId, kind: FleetEventKind, mark: Option<LogMark>) {
+    fn push(
+        &self,
+        at: Timestamp,
+        device: ClientId,
+        kind: FleetEventKind,
+        log_mark: Option<LogMark>,
+    ) {
         if let Some(observer) = self.observer.get() {
             observer.event(&device, &kind, at);
         }
@@ -194,7 +201,7 @@ impl Feed {
                 at,
                 device,
                 kind,
-                mark,
+                log_mark,
             }));
             ring.next_seq
         };
@@ -213,7 +220,7 @@ impl Feed {
         self.latest.send_modify(|_| {});
     }
 
-    fn at(&self, seq: u64) -> Option<Delivery> {
+    fn delivery_at(&self, seq: u64) -> Option<Delivery> {
         let ring = self.ring.lock();
         let buffered = u64::try_from(ring.events.len()).unwrap_or(u64::MAX);
         let oldest = ring.next_seq.saturating_sub(buffered);
@@ -270,7 +277,7 @@ impl Events {
     pub async fn next(&mut self) -> Delivery {
         loop {
             self.latest.borrow_and_update();
-            match self.feed.at(self.next_seq) {
+            match self.feed.delivery_at(self.next_seq) {
                 Some(Delivery::Event(event)) => {
                     self.next_seq = event.seq + 1;
                     return Delivery::Event(event);

@@ -263,7 +263,7 @@ pub(crate) struct Meters {
     pub(crate) sessions_opened: Counter,
     pub(crate) takeovers: Counter,
     pub(crate) wills: Counter,
-    pub(crate) lost: Counter,
+    pub(crate) lost_connections: Counter,
     pub(crate) heartbeats: Counter,
     /// Phantom connections detected by a connect and by a review, respectively.
     pub(crate) phantoms: (Counter, Counter),
@@ -294,7 +294,7 @@ impl Meters {
             sessions_opened: counter!(SESSIONS_OPENED),
             takeovers: counter!(TAKEOVERS),
             wills: counter!(WILLS),
-            lost: counter!(LOST),
+            lost_connections: counter!(LOST),
             heartbeats: counter!(HEARTBEATS),
             phantoms: (
                 counter!(PHANTOMS, "found" => "connect"),

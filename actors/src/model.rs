@@ -303,15 +303,20 @@ pub struct Counts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigurationProgress {
     /// Devices that report the desired configuration.
-    pub following: u64,
+    #[serde(rename = "following")]
+    pub in_sync: u64,
     /// Devices that have not reported it yet.
-    pub waiting: u64,
+    #[serde(rename = "waiting")]
+    pub pending: u64,
     /// Devices skipped because another writer uses their configuration shadow.
-    pub left_alone: u64,
+    #[serde(rename = "left_alone")]
+    pub unmanaged: u64,
     /// Devices to which their configuration cannot be applied. Their record holds the reason.
-    pub misfits: u64,
+    #[serde(rename = "misfits")]
+    pub incompatible: u64,
     /// Shards still being scanned, whose counts predate the last change.
-    pub shards_to_look_through: u32,
+    #[serde(rename = "shards_to_look_through")]
+    pub unscanned_shards: u32,
     /// A sample of the devices in `misfits` and `left_alone`.
     pub stuck: Vec<DeviceId>,
 }
@@ -323,11 +328,11 @@ impl ConfigurationProgress {
 
 impl std::ops::AddAssign for ConfigurationProgress {
     fn add_assign(&mut self, other: Self) {
-        self.following += other.following;
-        self.waiting += other.waiting;
-        self.left_alone += other.left_alone;
-        self.misfits += other.misfits;
-        self.shards_to_look_through += other.shards_to_look_through;
+        self.in_sync += other.in_sync;
+        self.pending += other.pending;
+        self.unmanaged += other.unmanaged;
+        self.incompatible += other.incompatible;
+        self.unscanned_shards += other.unscanned_shards;
         self.stuck.extend(other.stuck);
         self.stuck.sort_unstable();
         self.stuck.truncate(Self::STUCK_MAX);

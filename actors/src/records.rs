@@ -18,7 +18,7 @@ use crate::model::Refused;
 const SEPARATOR: u8 = 0;
 
 /// The prefix of all rows of a client in the tables that have several per client.
-pub(crate) fn prefix(client: &ClientId) -> Vec<u8> {
+pub(crate) fn client_prefix(client: &ClientId) -> Vec<u8> {
     let mut key = client.as_str().as_bytes().to_vec();
     key.push(SEPARATOR);
     key
@@ -26,14 +26,14 @@ pub(crate) fn prefix(client: &ClientId) -> Vec<u8> {
 
 /// The key of a shadow.
 pub(crate) fn shadow_key(client: &ClientId, kind: &ShadowKind) -> Vec<u8> {
-    let mut key = prefix(client);
+    let mut key = client_prefix(client);
     key.extend_from_slice(kind.name().unwrap_or_default().as_bytes());
     key
 }
 
 /// A write that changes nothing: no row has this key.
 pub(crate) fn barrier(client: &ClientId) -> Write {
-    Write::delete(Table::Device, prefix(client))
+    Write::delete(Table::Device, client_prefix(client))
 }
 
 /// Encodes a decision's writes in a format that every node can read.
@@ -64,7 +64,7 @@ pub(crate) fn writes(
                 // unacknowledged messages to other members of shared subscriptions.
                 rows.extend(
                     [Table::Subscription, Table::Inbound]
-                        .map(|table| Write::delete_prefix(table, prefix(client))),
+                        .map(|table| Write::delete_prefix(table, client_prefix(client))),
                 );
             },
         }
@@ -146,7 +146,7 @@ impl<'a> Rows<'a> {
 
     /// Returns `true` if the device has shadows or shadow tombstones.
     pub(crate) fn has_shadows(self, client: &ClientId) -> Result<bool, Refused> {
-        let first = self.scan(Table::Shadow, &prefix(client), None, 1)?;
+        let first = self.scan(Table::Shadow, &client_prefix(client), None, 1)?;
         Ok(!first.is_empty())
     }
 

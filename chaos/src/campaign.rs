@@ -76,28 +76,36 @@ pub(crate) struct Options {
 /// `umbel-chaos kill`
 pub(crate) async fn kill(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
-    let seed = announce("kill", &options, &folder);
+    let seed = choose_and_print_seed("kill", &options, &folder);
     let launcher = Launcher::new(
         &options.umbel,
         &folder,
         &single_node_config(&folder.join("data")),
     )?;
     let run = Run::start(&options, seed, launcher).await?;
-    let history = run.faults(&options, seed, None).await?;
+    let history = run.inject_faults(&options, seed, None).await?;
     report_verdict("kill", &options, seed, &history, None, &folder)
 }
 
 /// `umbel-chaos powercut`
 pub(crate) async fn powercut(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
-    let seed = announce("powercut", &options, &folder);
-    let void_reason = check_controls(options.control_cycles, options.file_system, &folder).await?;
+    let seed = choose_and_print_seed("powercut", &options, &folder);
+    let inconclusive_reason =
+        check_controls(options.control_cycles, options.file_system, &folder).await?;
     let disk = Disk::create(&folder, options.file_system, DISK_BYTES)?;
     let config = single_node_config(&disk.path().join("data"));
     let launcher = Launcher::new(&options.umbel, &folder, &config)?;
     let run = Run::start(&options, seed, launcher).await?;
-    let history = run.faults(&options, seed, Some(&disk)).await?;
-    report_verdict("powercut", &options, seed, &history, void_reason, &folder)
+    let history = run.inject_faults(&options, seed, Some(&disk)).await?;
+    report_verdict(
+        "powercut",
+        &options,
+        seed,
+        &history,
+        inconclusive_reason,
+        &folder,
+    )
 }
 
 /// Returns the requested working directory, or creates a temporary one.
@@ -114,7 +122,7 @@ pub(crate) fn folder(requested: Option<&PathBuf>) -> Result<PathBuf> {
     }
 }
 
-fn announce(fault: &str, options: &Options, folder: &Path) -> u64 {
+fn choose_and_print_seed(fault: &str, options: &Options, folder: &Path) -> u64 {
     let seed = options.seed.unwrap_or_else(|| rand::rng().random());
     println!(
         "{fault}: --seed {seed} --cycles {} --workers {} --devices {} --queues {} in {}",
@@ -159,7 +167,7 @@ fn report_verdict(
     options: &Options,
     seed: u64,
     history: &History,
-    void_reason: Option<String>,
+    inconclusive_reason: Option<String>,
     folder: &Path,
 ) -> Result<ExitCode> {
     let events = history.events();
@@ -168,7 +176,7 @@ fn report_verdict(
         fault,
         seed,
         cycles: options.cycles,
-        void: void_reason,
+        inconclusive_reason,
         verdict,
     }
     .print_and_save(&events, folder)
@@ -218,7 +226,7 @@ impl Run {
     }
 
     /// Injects the faults, lets the node recover, stops the clients and returns their history.
-    async fn faults(
+    async fn inject_faults(
         mut self,
         options: &Options,
         seed: u64,
@@ -226,7 +234,7 @@ impl Run {
     ) -> Result<Arc<History>> {
         let mut rng = seeded_rng(seed, RngPurpose::Faults);
         for cycle in 0..options.cycles as usize {
-            self.catch_up(cycle * OPERATIONS_PER_FAULT).await;
+            self.wait_for_operations(cycle * OPERATIONS_PER_FAULT).await;
             sleep(Duration::from_millis(rng.random_range(BETWEEN_FAULTS))).await;
             if let Some(status) = self.node.exit_status()? {
                 bail!("the node exited unexpectedly: {status}");
@@ -239,14 +247,14 @@ impl Run {
         while let Some(client) = self.clients.join_next().await {
             client?.context("a client could not finish after the last fault")?;
         }
-        self.readers.end().await?;
+        self.readers.finish().await?;
         self.node.kill()?;
         Ok(self.history)
     }
 
-    async fn catch_up(&self, operations: usize) {
+    async fn wait_for_operations(&self, operations: usize) {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while self.history.operations() < operations && Instant::now() < deadline {
+        while self.history.operation_count() < operations && Instant::now() < deadline {
             sleep(Duration::from_millis(20)).await;
         }
     }

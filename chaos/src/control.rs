@@ -77,7 +77,7 @@ pub(crate) async fn losses(
     for _ in 0..cycles {
         let disk = Disk::create(folder, file_system, DISK_BYTES)?;
         let file = disk.path().join("control");
-        let acknowledged = cut_under(kind, &file, &disk).await?;
+        let acknowledged = cut_power_while_writing(kind, &file, &disk).await?;
         let stored = fs::read(&file).map_or(0, |bytes| bytes.len() / RECORD_BYTES);
         losses += u32::from((stored as u64) < acknowledged);
     }
@@ -85,7 +85,7 @@ pub(crate) async fn losses(
 }
 
 /// Cuts the power while a writer runs. Returns the last acknowledged number.
-async fn cut_under(kind: Kind, file: &Path, disk: &Disk) -> Result<u64> {
+async fn cut_power_while_writing(kind: Kind, file: &Path, disk: &Disk) -> Result<u64> {
     let kind = kind.to_possible_value().context("every kind has a name")?;
     let mut child = Command::new(std::env::current_exe()?)
         .args(["control", "--kind", kind.get_name(), "--file"])

@@ -78,9 +78,11 @@ impl Outcome {
 #[derive(Clone, Debug, Serialize)]
 pub struct Operation {
     pub action: Action,
-    pub began: Duration,
+    #[serde(rename = "began")]
+    pub started_at: Duration,
     /// Time of the response or the timeout.
-    pub ended: Duration,
+    #[serde(rename = "ended")]
+    pub ended_at: Duration,
     pub outcome: Outcome,
     /// The node that handled the request.
     pub node: usize,
@@ -193,13 +195,16 @@ pub struct DeviceConnection {
     pub gateway: u64,
     pub epoch: Option<u64>,
     pub keep_alive: Duration,
-    pub opened: Duration,
+    #[serde(rename = "opened")]
+    pub opened_at: Duration,
     /// An earlier CONNECT of the device got no response, and its node had not finished it. It can still take this connection over.
-    pub has_rival: bool,
+    #[serde(rename = "has_rival")]
+    pub has_competing_connect: bool,
     /// When and how the device stopped using the connection.
     pub ended: Option<(Duration, Ending)>,
     /// When either side closed the socket.
-    pub closed: Option<Duration>,
+    #[serde(rename = "closed")]
+    pub closed_at: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -232,7 +237,8 @@ pub struct QueueEvent {
     pub at: Duration,
     pub queue: String,
     /// `acknowledged` or `received`.
-    pub what: &'static str,
+    #[serde(rename = "what")]
+    pub kind: &'static str,
     pub number: u64,
     /// MQTT port of the node it happened at.
     pub port: u16,
@@ -257,7 +263,7 @@ impl History {
         self.start.elapsed()
     }
 
-    pub fn operation(&self, device: &str, operation: Operation) {
+    pub fn record_operation(&self, device: &str, operation: Operation) {
         self.edit(|events| {
             events
                 .devices
@@ -267,7 +273,7 @@ impl History {
         });
     }
 
-    pub fn epoch(&self, client: &str, epoch: u64) {
+    pub fn record_epoch(&self, client: &str, epoch: u64) {
         self.edit(|events| {
             events
                 .epochs
@@ -278,7 +284,7 @@ impl History {
     }
 
     /// Registers a queue.
-    pub fn queue(&self, queue: &str) {
+    pub fn register_queue(&self, queue: &str) {
         self.edit(|events| {
             events.acknowledged.entry(queue.to_owned()).or_default();
         });
@@ -309,7 +315,7 @@ impl History {
     }
 
     /// Returns the number of completed operations.
-    pub fn operations(&self) -> usize {
+    pub fn operation_count(&self) -> usize {
         let events = self.events.lock().expect("the lock is not poisoned");
         events.devices.values().map(Vec::len).sum()
     }
@@ -334,7 +340,7 @@ impl History {
         QueueEvent {
             at: self.now(),
             queue: queue.to_owned(),
-            what: kind,
+            kind,
             number,
             port,
         }

@@ -64,7 +64,8 @@ pub struct Verdict {
     /// Queues without an acknowledged message.
     pub idle_queues: u64,
     /// Single comparisons made.
-    pub compared: u64,
+    #[serde(rename = "compared")]
+    pub comparisons: u64,
     /// The number of cases to which each conditional rule applied.
     #[serde(skip)]
     pub rules: BTreeMap<&'static str, u64>,
@@ -72,7 +73,7 @@ pub struct Verdict {
 
 impl Verdict {
     fn check(&mut self, is_satisfied: bool, violation: impl FnOnce() -> String) {
-        self.compared += 1;
+        self.comparisons += 1;
         if !is_satisfied {
             self.violations.push(violation());
         }
@@ -94,9 +95,9 @@ impl Verdict {
     }
 
     /// Returns whether too little was checked for the result to be meaningful.
-    pub fn is_void(&self) -> bool {
+    pub fn is_inconclusive(&self) -> bool {
         let is_idle = self.acknowledged == 0 || self.epochs == 0 || self.idle_queues > 0;
-        self.compared < COMPARED_MIN || is_idle
+        self.comparisons < COMPARED_MIN || is_idle
     }
 }
 
@@ -130,11 +131,11 @@ fn ratio(count: u64, total: u64) -> f64 {
 
 fn check_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
     let confirmed = check_unique_versions(device, operations, verdict);
-    let lost = markers_lost(operations);
-    verdict.unknown += lost.len() as u64;
+    let unanswered = unanswered_markers(operations);
+    verdict.unknown += unanswered.len() as u64;
     check_real_time_order(device, operations, verdict);
-    let revealed = check_reads(device, operations, &confirmed, &lost, verdict);
-    check_version_gaps(device, &confirmed, &revealed, lost.len(), verdict);
+    let revealed = check_reads(device, operations, &confirmed, &unanswered, verdict);
+    check_version_gaps(device, &confirmed, &revealed, unanswered.len(), verdict);
     check_conflicts(device, operations, verdict);
     check_accepted_conditions(device, operations, verdict);
 }
@@ -161,11 +162,13 @@ fn check_unique_versions(
 }
 
 /// Marker → when the update began, for updates whose answer was lost.
-fn markers_lost(operations: &[Operation]) -> BTreeMap<u64, Duration> {
+fn unanswered_markers(operations: &[Operation]) -> BTreeMap<u64, Duration> {
     operations
         .iter()
         .filter_map(|operation| match (&operation.action, &operation.outcome) {
-            (Action::Update { marker, .. }, Outcome::Unknown) => Some((*marker, operation.began)),
+            (Action::Update { marker, .. }, Outcome::Unknown) => {
+                Some((*marker, operation.started_at))
+            },
             _ => None,
         })
         .collect()
@@ -176,13 +179,13 @@ fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut V
     let has_version = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok { .. });
     let mut by_begin: Vec<&Operation> = operations.iter().filter(has_version).collect();
     let mut by_end = by_begin.clone();
-    by_begin.sort_by_key(|operation| operation.began);
-    by_end.sort_by_key(|operation| operation.ended);
+    by_begin.sort_by_key(|operation| operation.started_at);
+    by_end.sort_by_key(|operation| operation.ended_at);
 
     let mut ended = by_end.into_iter().peekable();
     let mut min_version = 0;
     for operation in by_begin {
-        while let Some(predecessor) = ended.next_if(|other| other.ended < operation.began) {
+        while let Some(predecessor) = ended.next_if(|other| other.ended_at < operation.started_at) {
             min_version = min_version.max(version_of(predecessor));
         }
         let version = version_of(operation);
@@ -200,7 +203,7 @@ fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut V
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Missing) {
         let existed = operations
             .iter()
-            .any(|o| has_version(&o) && o.ended < operation.began);
+            .any(|o| has_version(&o) && o.ended_at < operation.started_at);
         verdict.check(!existed, || {
             format!("{device}: the shadow is gone: {operation:?}")
         });
@@ -219,7 +222,7 @@ fn check_reads(
     device: &str,
     operations: &[Operation],
     confirmed: &BTreeMap<u64, u64>,
-    lost: &BTreeMap<u64, Duration>,
+    unanswered: &BTreeMap<u64, Duration>,
     verdict: &mut Verdict,
 ) -> BTreeMap<u64, u64> {
     let mut revealed: BTreeMap<u64, u64> = BTreeMap::new();
@@ -242,9 +245,9 @@ fn check_reads(
             if let Some(expected) = confirmed.get(&version).or_else(|| revealed.get(&version)) {
                 *expected == marker
             } else {
-                let began_before = lost
+                let began_before = unanswered
                     .get(&marker)
-                    .is_some_and(|started_at| *started_at < operation.ended);
+                    .is_some_and(|started_at| *started_at < operation.ended_at);
                 let is_unused = !revealed.values().any(|other| *other == marker);
                 revealed.insert(version, marker);
                 began_before && is_unused
@@ -261,7 +264,7 @@ fn check_version_gaps(
     device: &str,
     confirmed: &BTreeMap<u64, u64>,
     revealed: &BTreeMap<u64, u64>,
-    lost: usize,
+    unanswered: usize,
     verdict: &mut Verdict,
 ) {
     let highest = confirmed
@@ -271,8 +274,8 @@ fn check_version_gaps(
         .copied()
         .unwrap_or_default();
     let gaps = highest - confirmed.len() as u64;
-    verdict.check(gaps <= lost as u64, || {
-        format!("{device}: {gaps} versions up to {highest} belong to no acknowledged update, but only {lost} responses were lost")
+    verdict.check(gaps <= unanswered as u64, || {
+        format!("{device}: {gaps} versions up to {highest} belong to no acknowledged update, but only {unanswered} responses were lost")
     });
 }
 
@@ -293,11 +296,11 @@ fn check_conflicts(device: &str, operations: &[Operation], verdict: &mut Verdict
 
         let was_reached = operations
             .iter()
-            .any(|o| version_of(o) == expected && o.ended < operation.began);
+            .any(|o| version_of(o) == expected && o.ended_at < operation.started_at);
         let was_exceeded = operations.iter().any(|o| {
             let is_update = matches!(o.action, Action::Update { .. });
             let may_be_later = version_of(o) > expected || o.outcome == Outcome::Unknown;
-            is_update && may_be_later && o.began < operation.ended
+            is_update && may_be_later && o.started_at < operation.ended_at
         });
         verdict.check(!was_reached || was_exceeded, || {
             format!("{device}: a conflict although the version was {expected}: {operation:?}")

@@ -28,7 +28,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(5);
 /// One queue: the name is its topic and part of both client ids.
 #[derive(Clone)]
 pub(crate) struct Queue {
-    n: u16,
+    index: u16,
     seed: u64,
     name: String,
     history: Arc<History>,
@@ -37,11 +37,11 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Queue `n` of a run.
-    pub(crate) fn new(n: u16, seed: u64, history: Arc<History>) -> Self {
-        let name = format!("chaos/queue/{n}");
-        history.queue(&name);
+    pub(crate) fn new(index: u16, seed: u64, history: Arc<History>) -> Self {
+        let name = format!("chaos/queue/{index}");
+        history.register_queue(&name);
         Self {
-            n,
+            index,
             seed,
             name,
             history,
@@ -50,7 +50,7 @@ impl Queue {
     }
 
     /// Sets the minimum pause between two operations.
-    pub(crate) fn paced(mut self, pause: Duration) -> Self {
+    pub(crate) fn with_pause(mut self, pause: Duration) -> Self {
         self.pause = self.pause.max(pause);
         self
     }
@@ -58,7 +58,7 @@ impl Queue {
     /// Opens the reader's session; nothing may be published before.
     pub(crate) async fn prepare(&self, nodes: &NodeHandles) -> Result<()> {
         let node = nodes
-            .any(&mut seeded_rng(self.seed, RngPurpose::Queue(self.n)))
+            .random_live_node(&mut seeded_rng(self.seed, RngPurpose::Queue(self.index)))
             .await?;
         let queue = self.clone();
         let endpoints = node.endpoints;
@@ -76,7 +76,7 @@ impl Queue {
     }
 
     fn reader(&self) -> String {
-        format!("chaos-reader-{}", self.n)
+        format!("chaos-reader-{}", self.index)
     }
 
     /// Publishes numbers until stopped, each after the previous PUBACK.
@@ -85,10 +85,10 @@ impl Queue {
         nodes: NodeHandles,
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
-        let mut rng = seeded_rng(self.seed, RngPurpose::Publisher(self.n));
+        let mut rng = seeded_rng(self.seed, RngPurpose::Publisher(self.index));
         let mut number = 0;
         while !*stop.borrow() {
-            let node = nodes.any(&mut rng).await?;
+            let node = nodes.random_live_node(&mut rng).await?;
             let queue = self.clone();
             let endpoints = node.endpoints;
             let stop = stop.clone();
@@ -112,7 +112,7 @@ impl Queue {
         number: &mut u64,
         stop: &watch::Receiver<bool>,
     ) -> Result<()> {
-        let id = format!("chaos-publisher-{}", self.n);
+        let id = format!("chaos-publisher-{}", self.index);
         let (client, mut events) = connect(&id, endpoints, true).await?;
 
         while !*stop.borrow() {
@@ -135,9 +135,9 @@ impl Queue {
     /// Reads intermittently. At the end, stays connected until all acknowledged messages have
     /// arrived.
     pub(crate) async fn read(self, nodes: NodeHandles, stop: watch::Receiver<bool>) -> Result<()> {
-        let mut rng = seeded_rng(self.seed, RngPurpose::Queue(self.n));
+        let mut rng = seeded_rng(self.seed, RngPurpose::Queue(self.index));
         while !*stop.borrow() {
-            let node = nodes.any(&mut rng).await?;
+            let node = nodes.random_live_node(&mut rng).await?;
             let stay_until = Instant::now() + Duration::from_millis(rng.random_range(50..1000));
             let queue = self.clone();
             let endpoints = node.endpoints;
@@ -155,7 +155,7 @@ impl Queue {
 
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while Instant::now() < deadline && !self.drained() {
-            let node = nodes.any(&mut rng).await?;
+            let node = nodes.random_live_node(&mut rng).await?;
             let queue = self.clone();
             let endpoints = node.endpoints;
             let session = async move {
@@ -223,7 +223,7 @@ impl Readers {
     }
 
     /// Waits for the readers to drain their queues. Returns the first error.
-    pub(crate) async fn end(&mut self) -> Result<()> {
+    pub(crate) async fn finish(&mut self) -> Result<()> {
         self.stop.send_replace(true);
         let mut outcome = Ok(());
         while let Some(reader) = self.running.join_next().await {

@@ -20,15 +20,16 @@ pub(crate) struct Report<'a> {
     /// Number of injected faults.
     pub(crate) cycles: u32,
     /// Set to the reason if the run is inconclusive.
-    pub(crate) void: Option<String>,
+    #[serde(rename = "void")]
+    pub(crate) inconclusive_reason: Option<String>,
     pub(crate) verdict: Verdict,
 }
 
 impl Report<'_> {
     /// Prints the result, saves the history of a failed run, and returns the exit code.
     pub(crate) fn print_and_save(mut self, events: &Events, folder: &Path) -> Result<ExitCode> {
-        if self.void.is_none() && self.verdict.is_void() {
-            self.void = Some("too little was compared".to_owned());
+        if self.inconclusive_reason.is_none() && self.verdict.is_inconclusive() {
+            self.inconclusive_reason = Some("too little was compared".to_owned());
         }
 
         let verdict = &self.verdict;
@@ -42,7 +43,7 @@ impl Report<'_> {
             verdict.conflicts,
             verdict.epochs,
             verdict.queued,
-            verdict.compared,
+            verdict.comparisons,
             verdict.violations.len()
         );
         println!(
@@ -53,7 +54,7 @@ impl Report<'_> {
         for violation in verdict.violations.iter().take(SHOWN_MAX) {
             println!("  {violation}");
         }
-        if let Some(reason) = &self.void {
+        if let Some(reason) = &self.inconclusive_reason {
             println!("void: {reason}");
         }
 
@@ -63,7 +64,7 @@ impl Report<'_> {
         )
         .context("report.json")?;
 
-        let has_passed = self.void.is_none() && self.verdict.violations.is_empty();
+        let has_passed = self.inconclusive_reason.is_none() && self.verdict.violations.is_empty();
         if !has_passed {
             fs::write(folder.join("history.json"), serde_json::to_vec(events)?)?;
             println!("history kept in {}", folder.display());

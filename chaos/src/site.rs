@@ -20,21 +20,21 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct NodeHandle {
     endpoints: watch::Receiver<Option<Endpoints>>,
     runtime: Handle,
-    n: usize,
+    index: usize,
 }
 
 impl NodeHandle {
     /// Creates the handle for node `n`. `endpoints` holds its endpoints, or `None` while it is
     /// down.
     pub(crate) fn new(
-        n: usize,
+        index: usize,
         endpoints: watch::Receiver<Option<Endpoints>>,
         runtime: Handle,
     ) -> Self {
         Self {
             endpoints,
             runtime,
-            n,
+            index,
         }
     }
 
@@ -69,7 +69,7 @@ impl NodeHandles {
     }
 
     /// Picks a random running node, waiting for one if necessary.
-    pub(crate) async fn any(&self, rng: &mut impl Rng) -> Result<LiveNode> {
+    pub(crate) async fn random_live_node(&self, rng: &mut impl Rng) -> Result<LiveNode> {
         let live: Vec<&NodeHandle> = self.0.iter().filter(|s| s.endpoints().is_some()).collect();
         // Draw no random number without a choice, so that single-node runs keep their schedules.
         let handle = match live[..] {
@@ -90,7 +90,7 @@ impl NodeHandles {
         let endpoints = handle.clone().wait_up().await?;
         Ok(LiveNode {
             endpoints,
-            node: handle.n,
+            node: handle.index,
             runtime: handle.runtime,
         })
     }
@@ -105,7 +105,7 @@ impl NodeHandle {
     pub(crate) fn live(&self) -> Option<LiveNode> {
         Some(LiveNode {
             endpoints: self.endpoints()?,
-            node: self.n,
+            node: self.index,
             runtime: self.runtime.clone(),
         })
     }

@@ -29,8 +29,8 @@ const FINAL_CHECK_RETRY_DELAY: Duration = Duration::from_millis(300);
 const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
 /// The id of the device that worker `n` works on.
-pub(crate) fn device(n: u16, devices: u16) -> String {
-    format!("chaos-device-{}", n % devices.max(1))
+pub(crate) fn device(index: u16, devices: u16) -> String {
+    format!("chaos-device-{}", index % devices.max(1))
 }
 
 /// Exceeds a node's in-flight window (`mqtt.inflight_max`, 100). A reader may acknowledge a full
@@ -102,13 +102,13 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// Worker `n` of a run.
-    pub(crate) fn new(n: u16, devices: u16, seed: u64, history: Arc<History>) -> Self {
+    pub(crate) fn new(index: u16, devices: u16, seed: u64, history: Arc<History>) -> Self {
         Self {
-            id: format!("chaos-worker-{n}"),
-            device: device(n, devices),
+            id: format!("chaos-worker-{index}"),
+            device: device(index, devices),
             history,
-            rng: seeded_rng(seed, RngPurpose::Worker(n)),
-            marker_base: (u64::from(n) + 1) << 32,
+            rng: seeded_rng(seed, RngPurpose::Worker(index)),
+            marker_base: (u64::from(index) + 1) << 32,
             count: 0,
             last_version: 0,
             node: 0,
@@ -117,7 +117,7 @@ impl Worker {
     }
 
     /// Sets the minimum pause between two operations.
-    pub(crate) fn paced(mut self, pause: Duration) -> Self {
+    pub(crate) fn with_pause(mut self, pause: Duration) -> Self {
         self.pause = self.pause.max(pause);
         self
     }
@@ -129,12 +129,12 @@ impl Worker {
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
         while !*stop.borrow() {
-            let node = nodes.any(&mut self.rng).await?;
+            let node = nodes.random_live_node(&mut self.rng).await?;
             self.node = node.node;
             let endpoints = node.endpoints;
             let stop = stop.clone();
             let session = async move {
-                let result = self.connected(endpoints, &stop).await;
+                let result = self.run_connection(endpoints, &stop).await;
                 (self, result)
             };
             let result;
@@ -148,7 +148,7 @@ impl Worker {
         // The faults are over, but an election may still be in progress.
         let mut attempts = 0;
         loop {
-            let node = nodes.any(&mut self.rng).await?;
+            let node = nodes.random_live_node(&mut self.rng).await?;
             self.node = node.node;
             let endpoints = node.endpoints;
             let check = async move {
@@ -186,7 +186,7 @@ impl Worker {
         self.marker_base | self.count
     }
 
-    async fn connected(
+    async fn run_connection(
         &mut self,
         endpoints: Endpoints,
         stop: &watch::Receiver<bool>,
@@ -196,10 +196,10 @@ impl Worker {
         let client = http::get(endpoints.http, &path).await?.json();
         let epoch = client.pointer("/epoch").and_then(Value::as_u64);
         self.history
-            .epoch(&self.id, epoch.context("epoch of a client")?);
+            .record_epoch(&self.id, epoch.context("epoch of a client")?);
 
         while !*stop.borrow() {
-            let action = self.choose();
+            let action = self.choose_action();
             self.step(&mut connection, action).await?;
             // Even a sleep of zero waits for the next timer tick.
             if !self.pause.is_zero() {
@@ -209,11 +209,11 @@ impl Worker {
         Ok(())
     }
 
-    fn choose(&mut self) -> Action {
+    fn choose_action(&mut self) -> Action {
         match self.rng.random_range(0..10) {
             0..2 => Action::Read,
-            draw => {
-                let expected = (draw < 4).then_some(self.last_version);
+            random_value => {
+                let expected = (random_value < 4).then_some(self.last_version);
                 Action::Update {
                     marker: self.marker(),
                     expected,
@@ -239,12 +239,12 @@ impl Worker {
         }
 
         let ended_at = self.history.now();
-        self.history.operation(
+        self.history.record_operation(
             &self.device,
             Operation {
                 action,
-                began: started_at,
-                ended: ended_at,
+                started_at,
+                ended_at,
                 outcome: outcome.clone(),
                 node: self.node,
             },

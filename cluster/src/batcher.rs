@@ -19,10 +19,10 @@ pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<S
         let started_at = Instant::now();
         let outcome = commit(&shard, log.as_ref(), &mut batch).await;
         log.observe_commit(started_at.elapsed());
-        meters.batch(batch.len(), started_at.elapsed(), outcome);
+        meters.record_batch(batch.len(), started_at.elapsed(), outcome);
 
         for proposal in batch {
-            meters.settled(outcome, proposal.proposed_at.elapsed());
+            meters.record_proposal(outcome, proposal.proposed_at.elapsed());
             if proposal.result_tx.send(outcome).is_err() {
                 tracing::trace!("the proposer no longer waits for the outcome");
             }

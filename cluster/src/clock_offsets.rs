@@ -46,7 +46,7 @@ pub struct ClockOffset {
     /// Milliseconds that the peer's clock is ahead. Negative if it is behind.
     pub ahead_ms: i64,
     /// Measurement uncertainty: half the round-trip time.
-    pub error: Duration,
+    pub uncertainty: Duration,
     /// The skew exceeds [`TOLERANCE`] even allowing for the uncertainty.
     pub is_skewed: bool,
 }
@@ -56,7 +56,7 @@ pub struct ClockOffsets {
     transport: Arc<dyn Transport>,
     nodes: Arc<dyn Nodes>,
     wall_clock: Clock,
-    shared: Arc<SharedTime>,
+    shared_time: Arc<SharedTime>,
     samples: Mutex<BTreeMap<NodeId, OffsetSamples>>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
@@ -68,14 +68,14 @@ impl ClockOffsets {
         nodes: Arc<dyn Nodes>,
         control: &Control,
         wall_clock: Clock,
-        shared: Arc<SharedTime>,
+        shared_time: Arc<SharedTime>,
     ) -> Arc<Self> {
         control.register(Kind::Clock, Arc::new(ClockHandler(Arc::clone(&wall_clock))));
         let offsets = Arc::new(Self {
             transport,
             nodes,
             wall_clock,
-            shared,
+            shared_time,
             samples: Mutex::default(),
             task: Mutex::default(),
         });
@@ -102,7 +102,7 @@ impl ClockOffsets {
 
     /// Selects the peers to sample: round-robin in each round, and newly connected peers between
     /// rounds.
-    fn due(&self, round: Option<usize>) -> Vec<NodeId> {
+    fn peers_to_sample(&self, round: Option<usize>) -> Vec<NodeId> {
         let peers = self.nodes.peers().into_iter();
         let mut connected: Vec<NodeId> = peers
             .filter(|peer| peer.reachability == Reachability::Connected)
@@ -136,7 +136,7 @@ impl ClockOffsets {
 
         let others = self.nodes.peers().into_iter().map(|peer| peer.node);
         let members: Vec<NodeId> = others.chain([self.nodes.me()]).collect();
-        self.shared
+        self.shared_time
             .adjust(&members, (self.wall_clock)(), BootInstant::now());
     }
 
@@ -156,7 +156,7 @@ impl ClockOffsets {
             .and_then(|bytes| wire::decode::<Timestamp>(&bytes).map_err(|error| error.to_string()));
         match peer_time {
             Ok(peer_time) => {
-                self.shared
+                self.shared_time
                     .add_sample(node, peer_time, sent_at.plus(round_trip / 2));
                 let mut by_node = self.samples.lock();
                 let samples = by_node.entry(node).or_default();
@@ -196,7 +196,7 @@ async fn measure(offsets: Weak<ClockOffsets>) {
             return;
         };
 
-        let due = offsets.due(round);
+        let due = offsets.peers_to_sample(round);
         if round.is_some() || !due.is_empty() {
             offsets.sample_all(due).await;
         }
@@ -219,17 +219,17 @@ impl Handler for ClockHandler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct OffsetSample {
     ahead_ms: i64,
-    error: Duration,
+    uncertainty: Duration,
 }
 
 impl OffsetSample {
     /// Assumes that the peer read its clock halfway through the round trip.
     fn new(peer_time: Timestamp, local_time: Timestamp, round_trip: Duration) -> Self {
         let millis = |time: Timestamp| i64::try_from(time.millis()).unwrap_or(i64::MAX);
-        let error = round_trip / 2;
+        let uncertainty = round_trip / 2;
         Self {
-            ahead_ms: millis(peer_time + error).saturating_sub(millis(local_time)),
-            error,
+            ahead_ms: millis(peer_time + uncertainty).saturating_sub(millis(local_time)),
+            uncertainty,
         }
     }
 }
@@ -254,11 +254,14 @@ impl OffsetSamples {
     }
 
     fn offset(&self, node: NodeId) -> Option<ClockOffset> {
-        let OffsetSample { ahead_ms, error } = self.median()?;
+        let OffsetSample {
+            ahead_ms,
+            uncertainty,
+        } = self.median()?;
         Some(ClockOffset {
             node,
             ahead_ms,
-            error,
+            uncertainty,
             is_skewed: self.is_skewed,
         })
     }
@@ -266,21 +269,25 @@ impl OffsetSamples {
     /// Updates the skew flag and logs changes. The flag is unchanged while the offset is within the
     /// uncertainty of the limit.
     fn update_skew(&mut self, local_id: NodeId, peer_id: NodeId) {
-        let Some(OffsetSample { ahead_ms, error }) = self.median() else {
+        let Some(OffsetSample {
+            ahead_ms,
+            uncertainty,
+        }) = self.median()
+        else {
             return;
         };
 
         let skew = Duration::from_millis(ahead_ms.unsigned_abs());
-        if !self.is_skewed && skew > TOLERANCE + error {
+        if !self.is_skewed && skew > TOLERANCE + uncertainty {
             self.is_skewed = true;
             tracing::warn!(
                 node = local_id.0,
                 other = peer_id.0,
                 other_is_ahead_ms = ahead_ms,
-                error_ms = error.as_millis(),
+                error_ms = uncertainty.as_millis(),
                 "the clocks of two nodes differ: timestamps in shadows and logs are wrong, and certificates and logins can be accepted too early or too long; synchronize the clocks with chrony or NTP"
             );
-        } else if self.is_skewed && skew + error <= TOLERANCE {
+        } else if self.is_skewed && skew + uncertainty <= TOLERANCE {
             self.is_skewed = false;
             tracing::info!(
                 node = local_id.0,
@@ -297,13 +304,15 @@ fn local_skew(offsets: &[ClockOffset]) -> Option<ClockOffset> {
     let skewed = |a: i64, other: i64| Duration::from_millis(a.abs_diff(other)) > TOLERANCE;
     let disagreements = |ahead_ms: i64| {
         let others = offsets.iter().map(|offset| offset.ahead_ms);
-        let with_me = std::iter::once(0).chain(others);
-        with_me.filter(|other| skewed(*other, ahead_ms)).count()
+        let all_offsets = std::iter::once(0).chain(others);
+        all_offsets.filter(|other| skewed(*other, ahead_ms)).count()
     };
     let own_disagreements = disagreements(0);
     let skewed = offsets.iter().filter(|offset| offset.is_skewed);
-    let no_worse = skewed.filter(|offset| disagreements(offset.ahead_ms) <= own_disagreements);
-    no_worse.copied().max_by_key(|offset| offset.ahead_ms.abs())
+    let candidates = skewed.filter(|offset| disagreements(offset.ahead_ms) <= own_disagreements);
+    candidates
+        .copied()
+        .max_by_key(|offset| offset.ahead_ms.abs())
 }
 
 #[cfg(test)]

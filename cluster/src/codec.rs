@@ -44,26 +44,26 @@ const CONFIG: bincode::config::Configuration<
 #[derive(Debug, Error)]
 pub(crate) enum CodecError {
     /// The input is empty: the format byte is missing.
-    #[error("the {what} is empty")]
-    Empty { what: &'static str },
+    #[error("the {subject} is empty")]
+    Empty { subject: &'static str },
     /// Written by a newer release, or not by Umbel.
-    #[error("the {what} has format {found}, but this release reads formats up to {known}")]
+    #[error("the {subject} has format {found}, but this release reads formats up to {supported}")]
     Format {
-        what: &'static str,
+        subject: &'static str,
         /// The format byte found.
         found: u8,
         /// The newest format this release reads.
-        known: u8,
+        supported: u8,
     },
     /// The format is known, the content is damaged.
-    #[error("the {what} cannot be decoded: {source}")]
+    #[error("the {subject} cannot be decoded: {source}")]
     Content {
-        what: &'static str,
+        subject: &'static str,
         source: DecodeError,
     },
     /// The record has trailing bytes.
-    #[error("the {what} has {left} bytes too many")]
-    Trailing { what: &'static str, left: usize },
+    #[error("the {subject} has {left} bytes too many")]
+    Trailing { subject: &'static str, left: usize },
 }
 
 /// Commands proposed together. Each is an atomic list of writes.
@@ -84,7 +84,10 @@ impl Batch {
         commands: impl Iterator<Item = &'a [Write]>,
     ) -> Result<Vec<u8>, EncodeError> {
         let commands: Vec<Rows<'_>> = commands.map(Rows).collect();
-        let capacity = commands.iter().map(|Rows(writes)| weight(writes)).sum();
+        let capacity = commands
+            .iter()
+            .map(|Rows(writes)| estimated_bytes(writes))
+            .sum();
         encode(BATCH_FORMAT, capacity, (term, commands))
     }
 
@@ -99,7 +102,7 @@ impl Batch {
 }
 
 /// Size of a command as counted against the queue and batch limits.
-pub(crate) fn weight(writes: &[Write]) -> usize {
+pub(crate) fn estimated_bytes(writes: &[Write]) -> usize {
     writes.iter().fold(WRITE_OVERHEAD_BYTES, |sum, write| {
         let value_bytes = match &write.operation {
             Operation::Put(value_bytes) => value_bytes.len(),
@@ -187,23 +190,23 @@ fn encode(format: u8, capacity: usize, value: impl Encode) -> Result<Vec<u8>, En
 fn decode<T: Decode<()>>(label: &'static str, expected: u8, bytes: &[u8]) -> Result<T, CodecError> {
     let (&actual, body) = bytes
         .split_first()
-        .ok_or(CodecError::Empty { what: label })?;
+        .ok_or(CodecError::Empty { subject: label })?;
     if actual != expected {
         return Err(CodecError::Format {
-            what: label,
+            subject: label,
             found: actual,
-            known: expected,
+            supported: expected,
         });
     }
     let (value, consumed) =
         bincode::decode_from_slice(body, CONFIG).map_err(|source| CodecError::Content {
-            what: label,
+            subject: label,
             source,
         })?;
     match body.len().saturating_sub(consumed) {
         0 => Ok(value),
         trailing => Err(CodecError::Trailing {
-            what: label,
+            subject: label,
             left: trailing,
         }),
     }

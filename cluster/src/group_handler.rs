@@ -70,7 +70,7 @@ impl GroupHandler {
         let is_append = matches!(request, RaftRequest::Append(_));
         let group_of = |shard: &Arc<Shard>| {
             if is_append && shard.is_quarantined() {
-                shard.wanted_by(from);
+                shard.set_waiting_leader(from);
             }
             shard.group()
         };
@@ -85,7 +85,7 @@ impl GroupHandler {
         if let Some(response) = group.handle_heartbeat(&request) {
             return mux.reply(from, id, &response);
         }
-        let is_verified = mux.verified_peers().has(from);
+        let is_verified = mux.verified_peers().is_verified(from);
         tokio::spawn(async move {
             let response = group.handle_rpc(from, request, is_verified).await;
             mux.reply(from, id, &response);
@@ -108,7 +108,7 @@ impl Handler for GroupHandler {
         };
 
         for envelope in envelopes {
-            if !envelope.answer {
+            if !envelope.is_response {
                 self.dispatch(from, envelope);
             } else if let Some(mux) = self.mux.upgrade() {
                 mux.handle_response(from, envelope.id, &envelope.body);

@@ -48,7 +48,9 @@ pub use error::StartError;
 pub use identity::{begin_boot, boot_counter, stored_identity};
 pub use local_health::LocalHealth;
 pub use owners::Owners;
-pub use raft::force_single_voter::{RecoveryReport, find_map, force_sole_voter, missing_shards};
+pub use raft::force_single_voter::{
+    RecoveryReport, check_map_replica, force_sole_voter, missing_shards,
+};
 pub use raft::rebuild::RebuildRequest;
 pub use shards::{ChangeError, Changed, Members, Shards};
 pub use shared_time::SharedTime;

@@ -28,7 +28,7 @@ pub struct LocalHealth {
 
 impl LocalHealth {
     /// Records a late timer.
-    pub(crate) fn stalled(&self, now: BootInstant) {
+    pub(crate) fn record_stall(&self, now: BootInstant) {
         let mut clear_at = self.clear_at.lock();
         let latest = now.plus(STALL_DECAY * MULTIPLIER_MAX);
         *clear_at = now.max(*clear_at).plus(STALL_DECAY).min(latest);
@@ -57,7 +57,7 @@ mod tests {
     fn stalls_that_are_far_apart_change_nothing() {
         let health = LocalHealth::default();
         for second in (100..200).step_by(10) {
-            health.stalled(at(second));
+            health.record_stall(at(second));
             assert_eq!(health.multiplier(at(second)), 1);
         }
     }
@@ -66,7 +66,7 @@ mod tests {
     fn stalls_add_up_to_a_bound_and_are_forgotten_within_a_minute() {
         let health = LocalHealth::default();
         let after_each = (0..100).map(|_| {
-            health.stalled(at(100));
+            health.record_stall(at(100));
             health.multiplier(at(100))
         });
         let after_each: Vec<u32> = after_each.collect();

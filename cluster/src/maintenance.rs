@@ -43,7 +43,7 @@ pub(crate) struct MaintenanceTask {
     /// Snapshots that failed, and when to try again.
     pub(crate) retry_at: BTreeMap<ShardId, Instant>,
     /// Earliest time of the next attempt to move shards off a full disk.
-    pub(crate) leave_at: Instant,
+    pub(crate) next_handover_at: Instant,
 }
 
 impl MaintenanceTask {
@@ -56,7 +56,7 @@ impl MaintenanceTask {
             self.resume().await;
             self.rebuild_damaged().await;
             self.replace_damaged().await;
-            self.leave_full_disk();
+            self.hand_over_if_disk_full();
             self.take_snapshots().await;
             next_round.await;
         }
@@ -82,7 +82,7 @@ impl MaintenanceTask {
             }
         }
 
-        self.meters.totals(totals);
+        self.meters.set_totals(totals);
     }
 
     /// Restarts shards after a full disk. Reopening the state store can lose rows, so the groups
@@ -143,12 +143,12 @@ impl MaintenanceTask {
     }
 
     /// Transfers shard ownership away while the disk is full, because this node rejects all writes.
-    fn leave_full_disk(&mut self) {
+    fn hand_over_if_disk_full(&mut self) {
         let is_full = matches!(self.deps.log.admit(), Err(LogError::Full));
-        if !is_full || self.deps.mux.is_none() || Instant::now() < self.leave_at {
+        if !is_full || self.deps.mux.is_none() || Instant::now() < self.next_handover_at {
             return;
         }
-        self.leave_at = Instant::now() + HANDOVER_RETRY_INTERVAL;
+        self.next_handover_at = Instant::now() + HANDOVER_RETRY_INTERVAL;
         for shard in self.replicas.all().values() {
             let is_owned = shard.term().is_some();
             if let Some(group) = shard.group().filter(|_| is_owned) {
@@ -241,7 +241,7 @@ impl MaintenanceTask {
         let fresh_entries = progress
             .applied
             .saturating_sub(progress.snapshot.unwrap_or(0));
-        let is_due_at = |size| policy.is_due(fresh_entries, progress.fresh_bytes, size);
+        let is_due_at = |size| policy.is_due(fresh_entries, progress.bytes_since_snapshot, size);
 
         // The size is read from the disk only if it can change the result.
         let due = group.take_snapshot_request()

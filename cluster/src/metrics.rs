@@ -188,18 +188,18 @@ impl ShardMetrics {
     }
 
     /// Counts a command that was rejected before queuing.
-    pub(crate) fn refused(&self, error: ProposeError) {
-        self.outcome(Err(error)).increment(1);
+    pub(crate) fn record_rejection(&self, error: ProposeError) {
+        self.outcome_counter(Err(error)).increment(1);
     }
 
     /// Records the outcome and latency of a queued command.
-    pub(crate) fn settled(&self, outcome: Result<(), ProposeError>, elapsed: Duration) {
-        self.outcome(outcome).increment(1);
+    pub(crate) fn record_proposal(&self, outcome: Result<(), ProposeError>, elapsed: Duration) {
+        self.outcome_counter(outcome).increment(1);
         self.proposal.record(elapsed);
     }
 
     /// Counts an entry.
-    pub(crate) fn batch(
+    pub(crate) fn record_batch(
         &self,
         commands: usize,
         elapsed: Duration,
@@ -228,15 +228,16 @@ impl ShardMetrics {
     }
 
     /// Updates the node-wide gauges.
-    pub(crate) fn totals(&self, totals: Totals) {
-        self.queued.set(count(totals.queued));
-        self.groups_owned.set(count(totals.owned));
-        self.groups_other.set(count(totals.other));
-        self.groups_quarantined.set(count(totals.quarantined));
-        self.probation.set(count(totals.probation));
+    pub(crate) fn set_totals(&self, totals: Totals) {
+        self.queued.set(to_gauge_value(totals.queued));
+        self.groups_owned.set(to_gauge_value(totals.owned));
+        self.groups_other.set(to_gauge_value(totals.other));
+        self.groups_quarantined
+            .set(to_gauge_value(totals.quarantined));
+        self.probation.set(to_gauge_value(totals.probation));
     }
 
-    fn outcome(&self, outcome: Result<(), ProposeError>) -> &Counter {
+    fn outcome_counter(&self, outcome: Result<(), ProposeError>) -> &Counter {
         match outcome {
             Ok(()) => &self.applied,
             Err(ProposeError::NotOwner) => &self.not_owner,
@@ -263,6 +264,6 @@ pub(crate) struct Totals {
     pub(crate) probation: usize,
 }
 
-fn count(number: usize) -> f64 {
+fn to_gauge_value(number: usize) -> f64 {
     u32::try_from(number).unwrap_or(u32::MAX).into()
 }

@@ -99,7 +99,7 @@ impl Owners {
 
     /// Attaches the cluster map, which provides the members' releases. Only the first call has an
     /// effect.
-    pub fn follow(&self, map: watch::Receiver<Arc<ClusterMap>>) {
+    pub fn attach_map(&self, map: watch::Receiver<Arc<ClusterMap>>) {
         if self.map.set(map).is_err() {
             tracing::warn!("a cluster map is already attached");
         }
@@ -129,7 +129,7 @@ impl Owners {
         for peer in self.connected() {
             self.announce(peer, &announcement);
         }
-        self.changed();
+        self.notify_change();
     }
 
     fn announce_all(&self, peers: impl IntoIterator<Item = NodeId>) {
@@ -185,7 +185,7 @@ impl Owners {
             } => {
                 let mut has_changed = false;
                 for (shard, term) in lost_shards {
-                    has_changed |= state.lost(from, shard, term);
+                    has_changed |= state.record_lost_shard(from, shard, term);
                 }
                 state.record_gained_shards(from, gained_shards) || has_changed
             },
@@ -193,12 +193,12 @@ impl Owners {
         drop(state);
 
         if has_changed {
-            self.changed();
+            self.notify_change();
         }
     }
 
     /// Drops the announcements of peers that are gone.
-    fn forget(&self, peers: &[Peer]) {
+    fn forget_gone_owners(&self, peers: &[Peer]) {
         let is_gone = |node: NodeId| {
             peers
                 .iter()
@@ -209,7 +209,7 @@ impl Owners {
         state.announced.retain(|_, owner| !is_gone(owner.node));
     }
 
-    fn changed(&self) {
+    fn notify_change(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 }
@@ -230,7 +230,7 @@ impl OwnershipState {
         has_changed
     }
 
-    fn lost(&mut self, from: NodeId, shard: ShardId, term: Term) -> bool {
+    fn record_lost_shard(&mut self, from: NodeId, shard: ShardId, term: Term) -> bool {
         let owner = self.announced.get(&shard);
         if owner.is_some_and(|owner| owner.node == from && owner.term <= term) {
             self.announced.remove(&shard);
@@ -276,7 +276,7 @@ async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer
 
         if changed {
             let current_peers = peers.borrow_and_update().clone();
-            owners.forget(&current_peers);
+            owners.forget_gone_owners(&current_peers);
             let links: BTreeMap<NodeId, Option<Boot>> = current_peers
                 .iter()
                 .filter(|peer| peer.reachability == Reachability::Connected)
@@ -287,7 +287,7 @@ async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer
                 .filter(|(node, boot)| previous_links.get(*node) != Some(*boot));
             owners.announce_all(new_links.map(|(node, _)| *node).collect::<Vec<_>>());
             previous_links = links;
-            owners.changed();
+            owners.notify_change();
         }
 
         if Instant::now() >= repeat_at {
@@ -334,7 +334,7 @@ impl Nodes for Owners {
         let local = self.shards.owner(shard);
         // Local knowledge wins unless an announcement has a later term.
         let announced = self.state.lock().announced.get(&shard).copied();
-        later(local, announced)
+        newer_owner(local, announced)
     }
 
     fn peers(&self) -> Vec<Peer> {
@@ -361,7 +361,7 @@ impl Nodes for Owners {
     }
 }
 
-fn later(first: Option<Owner>, second: Option<Owner>) -> Option<Owner> {
+fn newer_owner(first: Option<Owner>, second: Option<Owner>) -> Option<Owner> {
     match (first, second) {
         (Some(first), Some(second)) if second.term > first.term => Some(second),
         (first, second) => first.or(second),

@@ -19,7 +19,7 @@ pub(crate) struct Proposal {
     pub(crate) term: Term,
     pub(crate) writes: Vec<Write>,
     /// Accounted size in bytes.
-    pub(crate) weight: usize,
+    pub(crate) bytes: usize,
     pub(crate) result_tx: oneshot::Sender<Result<(), ProposeError>>,
     /// Time of the proposal.
     pub(crate) proposed_at: Instant,
@@ -56,7 +56,7 @@ impl Queue {
         if waiting.closed {
             return Err(ProposeError::Unknown);
         }
-        let bytes = waiting.bytes.saturating_add(proposal.weight);
+        let bytes = waiting.bytes.saturating_add(proposal.bytes);
         if waiting.proposals.len() >= self.limits.queue_commands_max
             && !Bug::UnboundedQueue.is_planted()
             || bytes > self.limits.queue_bytes_max
@@ -111,12 +111,12 @@ impl Waiting {
         let mut bytes = 0;
         while let Some(next) = self.proposals.front() {
             let fits_in_batch = batch.len() < limits.batch_commands_max
-                && bytes + next.weight <= limits.batch_bytes_max
+                && bytes + next.bytes <= limits.batch_bytes_max
                 && batch.last().is_none_or(|last| last.term == next.term);
             if !fits_in_batch && !batch.is_empty() {
                 break;
             }
-            bytes += next.weight;
+            bytes += next.bytes;
             batch.extend(self.proposals.pop_front());
         }
 

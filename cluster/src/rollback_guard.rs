@@ -179,13 +179,13 @@ impl RollbackGuard {
 
     /// Returns the connected peers that are not yet verified, and drops departed ones.
     fn unverified_peers(&self, peers: &[Peer]) -> Vec<(NodeId, Boot)> {
-        self.verified_peers.keep(peers);
+        self.verified_peers.retain_current_boots(peers);
         self.duplicates.lock().check(peers);
         peers
             .iter()
             .filter(|peer| peer.reachability == Reachability::Connected)
             .filter_map(|peer| Some((peer.node, peer.boot?)))
-            .filter(|(node, _)| !self.verified_peers.has(*node))
+            .filter(|(node, _)| !self.verified_peers.is_verified(*node))
             .collect()
     }
 }

@@ -33,7 +33,7 @@ enum Slot {
     Running(Arc<Group>),
     /// The group is not running.
     Down {
-        why: String,
+        reason: String,
         remedy: Remedy,
     },
 }
@@ -52,7 +52,7 @@ enum Remedy {
 impl Slot {
     fn down(reason: String) -> Self {
         Self::Down {
-            why: reason,
+            reason,
             remedy: Remedy::None,
         }
     }
@@ -117,7 +117,7 @@ impl Shard {
     }
 
     /// Stops the group permanently.
-    pub(crate) async fn end(&self) {
+    pub(crate) async fn retire(&self) {
         let mut is_retired = self.lifecycle_lock.lock().await;
         *is_retired = true;
         let group = self.group();
@@ -128,7 +128,7 @@ impl Shard {
     }
 
     /// Records that a leader sent entries to this quarantined replica.
-    pub(crate) fn wanted_by(&self, leader: NodeId) {
+    pub(crate) fn set_waiting_leader(&self, leader: NodeId) {
         *self.waiting_leader.lock() = Some(leader);
     }
 
@@ -193,7 +193,7 @@ impl Shard {
         };
 
         self.set(Slot::Down {
-            why: damage.to_string(),
+            reason: damage.to_string(),
             remedy,
         });
     }
@@ -229,7 +229,7 @@ impl Shard {
     pub(crate) fn quarantined(&self) -> Option<String> {
         match &*self.slot.read() {
             Slot::Running(group) => group.quarantined(),
-            Slot::Down { why: reason, .. } => Some(reason.clone()),
+            Slot::Down { reason, .. } => Some(reason.clone()),
         }
     }
 
@@ -239,7 +239,7 @@ impl Shard {
             Progress {
                 applied: 0,
                 snapshot: None,
-                fresh_bytes: 0,
+                bytes_since_snapshot: 0,
             },
             |group| group.progress(),
         );

@@ -71,7 +71,7 @@ impl SharedTime {
         let mut peer_samples = self.peer_samples.lock();
         let samples = peer_samples.entry(node).or_default();
         samples.truncate(SAMPLES_MAX - 1);
-        samples.push_front(at_start(peer_time, sampled_at));
+        samples.push_front(wall_nanos_at_boot(peer_time, sampled_at));
     }
 
     /// Recomputes the time from the clocks of `members`, including this node.
@@ -81,7 +81,7 @@ impl SharedTime {
             peer_clocks.retain(|node, _| members.contains(node));
             let peer_clocks = peer_clocks.values().filter_map(median);
             let mut clocks: Vec<i64> = peer_clocks.collect();
-            clocks.push(at_start(local_time, now));
+            clocks.push(wall_nanos_at_boot(local_time, now));
             clocks
         };
 
@@ -95,7 +95,7 @@ impl SharedTime {
         let Some(target) = median(&clocks) else {
             return;
         };
-        let target = target + since_start(now);
+        let target = target + nanos_since_boot(now);
         let (base_nanos, slew) = match current {
             Some(current) if (target - current).abs() < STEP => {
                 (current, (target - current).clamp(-SLEW_MAX, SLEW_MAX))
@@ -124,12 +124,12 @@ impl SharedTime {
 }
 
 /// Extrapolates a clock back to this machine's boot. Negative if that is before 1970.
-fn at_start(clock: Timestamp, now: BootInstant) -> i64 {
+fn wall_nanos_at_boot(clock: Timestamp, now: BootInstant) -> i64 {
     let since_1970 = clock.since(Timestamp::default());
-    nanos(since_1970) - since_start(now)
+    nanos(since_1970) - nanos_since_boot(now)
 }
 
-fn since_start(now: BootInstant) -> i64 {
+fn nanos_since_boot(now: BootInstant) -> i64 {
     nanos(now.since(BootInstant::default()))
 }
 

@@ -36,7 +36,7 @@ impl fmt::Display for Role {
 /// Disk health of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    pub full: bool,
+    pub is_disk_full: bool,
     /// Recent sync latency.
     pub sync_stats: SyncStats,
 }

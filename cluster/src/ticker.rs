@@ -48,7 +48,7 @@ pub(crate) async fn run(
         let tick = ticks.tick().await;
         tick_delay.record(tick.elapsed());
         if tick.elapsed() > STALL.max(heartbeat) {
-            health.stalled(BootInstant::now());
+            health.record_stall(BootInstant::now());
         }
 
         let connected: BTreeSet<NodeId> = peers

@@ -28,19 +28,19 @@ impl VerifiedPeers {
     }
 
     /// Returns `true` if the peer's current boot is verified, so votes can be exchanged with it.
-    pub(crate) fn has(&self, node: NodeId) -> bool {
+    pub(crate) fn is_verified(&self, node: NodeId) -> bool {
         let boot = self.verified.lock().get(&node).copied();
         boot.is_some() && self.boot_of(node) == boot
     }
 
     /// Returns `true` if both nodes have verified each other.
-    pub(crate) fn has_mutually(&self, node: NodeId) -> bool {
+    pub(crate) fn is_mutually_verified(&self, node: NodeId) -> bool {
         let verified_by = self.verified_by.lock().get(&node).copied();
         // The boot is unknown if the check arrived before the peer was listed. The peer repeats the
         // check after a restart.
         let counts_our_vote =
             verified_by.is_some_and(|boot| boot.is_none() || boot == self.boot_of(node));
-        counts_our_vote && self.has(node)
+        counts_our_vote && self.is_verified(node)
     }
 
     /// Records that a peer responded to this node's check.
@@ -54,7 +54,7 @@ impl VerifiedPeers {
     }
 
     /// Drops peers that left or restarted.
-    pub(crate) fn keep(&self, peers: &[Peer]) {
+    pub(crate) fn retain_current_boots(&self, peers: &[Peer]) {
         self.verified.lock().retain(|node, boot| {
             peers
                 .iter()

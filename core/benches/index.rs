@@ -45,7 +45,7 @@ fn device(number: usize) -> (DeviceId, DeviceRecord) {
         ("floor", (number % 7).to_string()),
         ("serial", format!("SN{number:08}")),
     ] {
-        attributes.free.insert(name.to_owned(), value);
+        attributes.free_form.insert(name.to_owned(), value);
     }
     (id, record)
 }
@@ -116,9 +116,9 @@ fn main() {
 /// Measures one evaluation of an offline alert rule across all shards.
 fn bench_alert_rule(indexes: &[Index]) {
     let probe = Probe {
-        among: None,
-        by: None,
-        concern: DeviceCondition::Offline,
+        devices: None,
+        group_by: None,
+        condition: DeviceCondition::Offline,
     };
 
     for name in ["region", "site"] {

@@ -98,8 +98,8 @@ pub(crate) fn parse(text: &str) -> Vec<Der> {
 /// Writes the certificates without duplicates.
 pub(crate) fn write(path: &Path, certificates: &[Der]) -> Result<()> {
     let numbered = certificates.iter().enumerate();
-    let unique =
-        numbered.filter(|(n, der)| !certificates.iter().take(*n).any(|other| other == *der));
+    let unique = numbered
+        .filter(|(index, der)| !certificates.iter().take(*index).any(|other| other == *der));
     let text: String = unique.map(|(_, der)| pem(LABEL, der)).collect();
     files::write(path, text.as_bytes(), PUBLIC)
 }

@@ -61,7 +61,7 @@ impl Clock {
     }
 
     /// Returns the system time, unless it is earlier than the start of the device certificate's validity.
-    pub(crate) fn credible_system(&self) -> Option<i64> {
+    pub(crate) fn plausible_system_time(&self) -> Option<i64> {
         let not_before = self
             .0
             .lock()
@@ -106,7 +106,7 @@ impl Clock {
     reason = "the only read of the system clock in this crate"
 )]
 pub(crate) fn system() -> i64 {
-    millis_of(SystemTime::now())
+    unix_millis(SystemTime::now())
 }
 
 /// Returns the milliseconds since boot. This clock cannot be set.
@@ -140,7 +140,7 @@ pub(crate) fn duration(millis: i64) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(0))
 }
 
-pub(crate) fn millis_of(time: SystemTime) -> i64 {
+pub(crate) fn unix_millis(time: SystemTime) -> i64 {
     millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
@@ -156,11 +156,11 @@ pub(crate) fn rfc3339(millis: i64) -> String {
 
 /// Formats a time for display, in whole seconds.
 pub(crate) fn format_time(time: SystemTime) -> String {
-    rfc3339(millis_of(time) / 1000 * 1000)
+    rfc3339(unix_millis(time) / 1000 * 1000)
 }
 
 /// Parses the date in an HTTP header.
-pub(crate) fn http_date(text: &str) -> Option<i64> {
+pub(crate) fn parse_http_date(text: &str) -> Option<i64> {
     let time = OffsetDateTime::parse(text.trim(), &Rfc2822).ok()?;
     Some(time.unix_timestamp() * 1000)
 }
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn http_dates_parse() {
         assert_eq!(
-            http_date("Wed, 01 Jan 2025 00:00:00 GMT"),
+            parse_http_date("Wed, 01 Jan 2025 00:00:00 GMT"),
             Some(EARLIEST_VALID_TIME)
         );
         assert_eq!(

@@ -96,7 +96,7 @@ impl ConnectionSettings {
     }
 
     /// Builds the content of the configuration file from the shadow's `desired` section.
-    pub(crate) fn file_with(&self, desired: &Object) -> Object {
+    pub(crate) fn merged_with(&self, desired: &Object) -> Object {
         let mut file = desired.clone();
         file.retain(|name, _| !RESERVED.contains(&name.as_str()));
         if let Some(version) = desired.get("version") {

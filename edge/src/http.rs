@@ -61,7 +61,7 @@ impl Response {
     }
 
     /// Returns the response if its status is 2xx, or else an error with the server's message.
-    pub(crate) fn success(self) -> Result<Self> {
+    pub(crate) fn error_for_status(self) -> Result<Self> {
         if (200..300).contains(&self.status) {
             return Ok(self);
         }
@@ -173,11 +173,11 @@ impl Http {
                     .run(request.timeout_per_read(read_timeout).build())
             },
         };
-        let mut response = response.map_err(|error| self.failed(&error))?;
+        let mut response = response.map_err(|error| self.connection_error(&error))?;
 
         let header_text = |name| response.headers().get(name)?.to_str().ok();
         // Without TLS, an on-path attacker could forge the date.
-        if let Some(now) = header_text(header::DATE).and_then(clock::http_date)
+        if let Some(now) = header_text(header::DATE).and_then(clock::parse_http_date)
             && self.server.is_private()
         {
             self.clock.record_server_time(now);
@@ -186,7 +186,9 @@ impl Http {
             .and_then(|header_text| self.parse_retry_after(header_text));
 
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
-        let body = body.read_to_vec().map_err(|error| self.failed(&error))?;
+        let body = body
+            .read_to_vec()
+            .map_err(|error| self.connection_error(&error))?;
         Ok(Response {
             status: response.status().as_u16(),
             body,
@@ -202,11 +204,15 @@ impl Http {
     /// Parses `Retry-After`, which is a number of seconds or a date.
     fn parse_retry_after(&self, text: &str) -> Option<Duration> {
         let seconds = text.trim().parse().ok().map(Duration::from_secs);
-        let date = || Some(clock::duration(clock::http_date(text)? - self.clock.now()));
+        let date = || {
+            Some(clock::duration(
+                clock::parse_http_date(text)? - self.clock.now(),
+            ))
+        };
         Some(seconds.or_else(date)?.min(RETRY_AFTER_MAX))
     }
 
-    fn failed(&self, error: &ureq::Error) -> Error {
+    fn connection_error(&self, error: &ureq::Error) -> Error {
         let failure = if let ureq::Error::Io(error) = error {
             ConnectionFailure::from_error(error)
         } else {

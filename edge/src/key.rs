@@ -55,10 +55,10 @@ impl Key {
             let help = "it is encrypted in OpenSSL's legacy format; convert it with `openssl pkcs8 -topk8`";
             return Err(invalid(help));
         } else if let Some(der) = block("EC PRIVATE KEY") {
-            let with_curve = |curve| Self::from_pkcs8(&wrap(EC, Some(curve), &der), false);
+            let with_curve = |curve| Self::from_pkcs8(&wrap_pkcs8(EC, Some(curve), &der), false);
             with_curve(P256).or_else(|| with_curve(P384))
         } else if let Some(der) = block("RSA PRIVATE KEY") {
-            Self::from_pkcs8(&wrap(RSA, None, &der), false)
+            Self::from_pkcs8(&wrap_pkcs8(RSA, None, &der), false)
         } else {
             return Err(invalid("it holds no private key in PEM"));
         };
@@ -143,7 +143,7 @@ impl Key {
 }
 
 /// Converts a key in an older format to PKCS #8 (RFC 5208, section 5).
-fn wrap(algorithm: &[u64], curve: Option<&[u64]>, key: &[u8]) -> Zeroizing<Vec<u8>> {
+fn wrap_pkcs8(algorithm: &[u64], curve: Option<&[u64]>, key: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(yasna::construct_der(|writer| {
         writer.write_sequence(|info| {
             info.next().write_u8(0);

@@ -117,7 +117,7 @@ impl MqttConnection {
         let thread_shared = Arc::clone(&shared);
         let serve = move || {
             let close_reason = runtime.block_on(thread_shared.serve(event_loop, &on_message));
-            thread_shared.end(close_reason);
+            thread_shared.close_with(close_reason);
             // Do not wait for a DNS lookup that may still be running.
             runtime.shutdown_background();
         };
@@ -157,7 +157,7 @@ impl MqttConnection {
         let filters = filters
             .iter()
             .map(|filter| Filter::new(filter, QoS::AtLeastOnce));
-        self.exchange(|| self.client.try_subscribe_many(filters).map_err(Box::new))
+        self.send_and_await_ack(|| self.client.try_subscribe_many(filters).map_err(Box::new))
     }
 
     /// Publishes with QoS 1, and waits for the acknowledgment.
@@ -171,7 +171,7 @@ impl MqttConnection {
         }
 
         let qos = QoS::AtLeastOnce;
-        self.exchange(|| {
+        self.send_and_await_ack(|| {
             self.client
                 .try_publish(topic, qos, false, payload)
                 .map_err(Box::new)
@@ -223,22 +223,26 @@ impl MqttConnection {
         if self.shared.state.with(is_open) && self.client.try_disconnect().is_ok() {
             drop(self.wait::<()>(DISCONNECT_TIMEOUT, |_| None));
         }
-        self.shared.end(closed());
+        self.shared.close_with(closed());
     }
 
-    fn exchange(&self, send: impl FnOnce() -> Result<(), Box<ClientError>>) -> Result<()> {
+    fn send_and_await_ack(
+        &self,
+        send: impl FnOnce() -> Result<(), Box<ClientError>>,
+    ) -> Result<()> {
         let _guard = self.send_lock.lock();
         self.shared.state.with(|state| state.acknowledgement = None);
         if let Err(error) = send() {
             self.shared
-                .end(ConnectionFailure::Unreachable(error.to_string()));
+                .close_with(ConnectionFailure::Unreachable(error.to_string()));
         }
 
         let result = self.wait(self.timeout, |state| state.acknowledgement.take());
         if matches!(result, Err(Error::Timeout { .. })) {
             // A late acknowledgment would be mistaken for that of the next packet.
             let reason = "it does not acknowledge".to_owned();
-            self.shared.end(ConnectionFailure::Unreachable(reason));
+            self.shared
+                .close_with(ConnectionFailure::Unreachable(reason));
         }
         result
     }
@@ -264,7 +268,7 @@ impl Drop for MqttConnection {
 
 impl ConnectionShared {
     /// Closes the connection. Only the first reason is kept.
-    fn end(&self, reason: ConnectionFailure) {
+    fn close_with(&self, reason: ConnectionFailure) {
         self.state.update(|state| {
             state.close_reason.get_or_insert(reason);
         });

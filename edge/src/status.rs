@@ -216,7 +216,7 @@ impl Status {
             .filter(|certificate| self.millis_until_expiry(certificate) < 0);
 
         let problems = [
-            (!self.is_connected).then(|| self.connection()),
+            (!self.is_connected).then(|| self.connection_line()),
             self.delivery_error
                 .as_ref()
                 .map(|error| format!("the queue is blocked: {error}")),
@@ -240,10 +240,10 @@ impl Status {
     /// Returns the milliseconds until a certificate expires.
     fn millis_until_expiry(&self, certificate: &Identity) -> i64 {
         let now = clock::system() - self.clock_offset_seconds.unwrap_or(0) * 1000;
-        clock::millis_of(certificate.not_after) - now
+        clock::unix_millis(certificate.not_after) - now
     }
 
-    fn connection(&self) -> String {
+    fn connection_line(&self) -> String {
         let server = self.server.as_deref().unwrap_or("the server");
         let since = self
             .since_seconds
@@ -281,7 +281,7 @@ impl fmt::Display for Status {
             "device",
             self.device_id.as_deref().unwrap_or("not provisioned"),
         )?;
-        row("connection", &self.connection())?;
+        row("connection", &self.connection_line())?;
 
         let queue = &self.queue;
         let waiting = queue.oldest_age_seconds.map(|age| {

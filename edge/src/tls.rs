@@ -141,8 +141,11 @@ impl ServerCertVerifier for Verifier {
 
         // Fall back to the system clock, so that a server whose clock was temporarily ahead is not
         // distrusted forever.
-        verify_from(self.clock.now())
-            .or_else(|error| self.clock.credible_system().map_or(Err(error), verify_from))?;
+        verify_from(self.clock.now()).or_else(|error| {
+            self.clock
+                .plausible_system_time()
+                .map_or(Err(error), verify_from)
+        })?;
         verify_server_name(&leaf, name)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -19,7 +19,8 @@ pub(crate) struct Assignment {
     /// Prefix of all device IDs.
     pub(crate) prefix: String,
     /// Distinguishes this run's messages from those of other runs.
-    pub(crate) run: u32,
+    #[serde(rename = "run")]
+    pub(crate) run_id: u32,
     /// Zero-based index of this worker.
     pub(crate) worker: u32,
     pub(crate) workers: u32,
@@ -127,7 +128,7 @@ impl Assignment {
     }
 
     /// Returns whether a device must apply the app's change of the desired state.
-    pub(crate) fn is_changed(&self, device: u32) -> bool {
+    pub(crate) fn gets_desired_changes(&self, device: u32) -> bool {
         let share = self.shape.desired.as_ref().map(|desired| desired.share);
         self.is_steady(device) && self.is_chosen(device, share, 0.75)
     }
@@ -183,7 +184,7 @@ mod tests {
                 password: None,
             },
             prefix: String::new(),
-            run: 0,
+            run_id: 0,
             worker: 0,
             workers: 7,
             start: 0,

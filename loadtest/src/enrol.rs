@@ -59,11 +59,14 @@ pub(crate) struct EnrolArgs {
 #[derive(Serialize)]
 struct EnrollmentReport {
     devices: usize,
-    at_once: usize,
-    a_second: f64,
+    #[serde(rename = "at_once")]
+    concurrency: usize,
+    #[serde(rename = "a_second")]
+    per_second: f64,
     p50_ms: f64,
     p99_ms: f64,
-    cpu_ms_each: f64,
+    #[serde(rename = "cpu_ms_each")]
+    cpu_ms_per_device: f64,
 }
 
 /// The provisioning endpoint, with the TLS credentials and the CSR.
@@ -104,16 +107,16 @@ pub(crate) async fn run(args: EnrolArgs) -> Result<()> {
     let cpu = after.cpu.saturating_sub(before.cpu);
     let report = EnrollmentReport {
         devices: count,
-        at_once: args.at_once,
-        a_second: count as f64 / seconds,
+        concurrency: args.at_once,
+        per_second: count as f64 / seconds,
         p50_ms: percentile(50),
         p99_ms: percentile(99),
-        cpu_ms_each: milliseconds(&cpu) / count.max(1) as f64,
+        cpu_ms_per_device: milliseconds(&cpu) / count.max(1) as f64,
     };
 
     println!(
         "{count} devices, {} at a time: {:.0} enrolments/s, p50 {:.1} ms, p99 {:.1} ms, {:.2} ms of CPU each",
-        args.at_once, report.a_second, report.p50_ms, report.p99_ms, report.cpu_ms_each
+        args.at_once, report.per_second, report.p50_ms, report.p99_ms, report.cpu_ms_per_device
     );
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_vec_pretty(&report)?)
@@ -175,13 +178,13 @@ fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
     let client = EnrollmentClient {
         address,
         tls: Arc::new(tls),
-        csr: request()?,
+        csr: generate_csr()?,
     };
     Ok((node, client))
 }
 
 /// Creates one CSR for all devices. That costs the node the same, and saves key generation here.
-fn request() -> Result<String> {
+fn generate_csr() -> Result<String> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let csr = CertificateParams::default().serialize_request(&key)?;
     Ok(csr.pem()?)

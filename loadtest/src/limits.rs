@@ -59,7 +59,7 @@ pub(crate) struct WorkerPlan {
 }
 
 /// Divides the fleet among workers. The error names the exceeded limit.
-pub(crate) fn divide(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
+pub(crate) fn plan_workers(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
     if !server.in_memory.is_empty() {
         let bytes_per_device = IN_MEMORY_BYTES + server.tls.as_ref().map_or(0, |_| 2 * TLS_BYTES);
         let text = check_memory(shape.devices.into(), bytes_per_device, available_memory()?)?;
@@ -71,21 +71,21 @@ pub(crate) fn divide(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
     let files = "/proc/sys/fs/file-nr";
     let ports = "/proc/sys/net/ipv4/ip_local_port_range";
     let machine = MachineLimits {
-        files: raise_files()?,
-        system_files: number(files, 2)?.saturating_sub(number(files, 0)?),
+        files: raise_file_limit()?,
+        system_files: read_number(files, 2)?.saturating_sub(read_number(files, 0)?),
         server_files: (must_all_connect && is_local(server))
             .then(|| listener::files_left(&server.addresses))
             .flatten(),
-        ports: number(ports, 1)?.saturating_sub(number(ports, 0)?) + 1,
+        ports: read_number(ports, 1)?.saturating_sub(read_number(ports, 0)?) + 1,
         memory: available_memory()?,
     };
-    machine.divide(shape.devices.into(), server)
+    machine.plan_workers(shape.devices.into(), server)
 }
 
 /// Checks the limits for nodes that will be started locally. `total` is the total number of
 /// connections, and `per_process` is the maximum in one process, whether client or node.
 pub(crate) fn check(total: usize, per_process: usize) -> Result<()> {
-    let files = raise_files()?;
+    let files = raise_file_limit()?;
     ensure!(
         per_process as u64 + OTHER_FILES <= files,
         "open files: a process may open {files}, {per_process} connections need one each; raise `ulimit -Hn`"
@@ -100,7 +100,7 @@ pub(crate) fn check_local_tls(connections: u64) -> Result<()> {
 }
 
 /// Raises the open-file limit of this process and its children, and returns it.
-pub(crate) fn raise_files() -> Result<u64> {
+pub(crate) fn raise_file_limit() -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -129,7 +129,7 @@ fn check_memory(connections: u64, bytes_per_connection: u64, available: u64) -> 
 }
 
 impl MachineLimits {
-    fn divide(self, devices: u64, server: &Server) -> Result<WorkerPlan> {
+    fn plan_workers(self, devices: u64, server: &Server) -> Result<WorkerPlan> {
         let is_local_server = is_local(server);
         let sockets_per_device = if is_local_server { 2 } else { 1 };
 
@@ -216,9 +216,12 @@ pub(crate) fn available_memory() -> Result<u64> {
 }
 
 /// Reads the `nth` number from a `/proc` file.
-fn number(path: &str, nth: usize) -> Result<u64> {
+fn read_number(path: &str, index: usize) -> Result<u64> {
     let text = fs::read_to_string(path).context(path.to_owned())?;
-    let field = text.split_whitespace().nth(nth).context(path.to_owned())?;
+    let field = text
+        .split_whitespace()
+        .nth(index)
+        .context(path.to_owned())?;
     field.parse().context(path.to_owned())
 }
 
@@ -229,7 +232,7 @@ mod tests {
     #[test]
     fn connections_that_one_process_cannot_hold_are_refused() {
         check(100, 100).unwrap();
-        let files = usize::try_from(raise_files().unwrap()).unwrap();
+        let files = usize::try_from(raise_file_limit().unwrap()).unwrap();
         let error = check(files, files).unwrap_err().to_string();
         assert!(error.contains("ulimit"), "{error}");
         let error = check(1 << 40, 100).unwrap_err().to_string();
@@ -259,13 +262,16 @@ mod tests {
     fn a_fleet_is_divided_by_the_limit_on_open_files() {
         let here = server("127.0.0.1:1883");
         for (devices, workers) in [(1, 1), (19_950, 1), (19_951, 2), (1_000_000, 51)] {
-            assert_eq!(MACHINE.divide(devices, &here).unwrap().workers, workers);
+            assert_eq!(
+                MACHINE.plan_workers(devices, &here).unwrap().workers,
+                workers
+            );
         }
         let strict = MachineLimits {
             files: 1024,
             ..MACHINE
         };
-        assert_eq!(strict.divide(10_000, &here).unwrap().workers, 11);
+        assert_eq!(strict.plan_workers(10_000, &here).unwrap().workers, 11);
     }
 
     #[test]
@@ -320,7 +326,10 @@ mod tests {
             ),
         ];
         for (machine, server, devices, named) in refused {
-            let error = machine.divide(devices, server).unwrap_err().to_string();
+            let error = machine
+                .plan_workers(devices, server)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(named), "{error}");
         }
     }

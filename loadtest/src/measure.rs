@@ -130,7 +130,8 @@ pub(crate) struct Sample {
     /// The worker has finished, and no sample follows.
     pub(crate) is_last: bool,
     /// Resident memory that the worker allocated for its clients.
-    pub(crate) own_bytes: u64,
+    #[serde(rename = "own_bytes")]
+    pub(crate) generator_bytes: u64,
     /// Longest time for which the worker was behind, in microseconds.
     pub(crate) lag: u64,
     /// Cumulative counts.
@@ -140,5 +141,6 @@ pub(crate) struct Sample {
     /// Cumulative failures by message.
     pub(crate) failures: BTreeMap<String, u64>,
     /// Lost connections by server index, including those of checkers.
-    pub(crate) lost_from: BTreeMap<u16, u64>,
+    #[serde(rename = "lost_from")]
+    pub(crate) lost_by_server: BTreeMap<u16, u64>,
 }

@@ -12,22 +12,22 @@ use umbel_core::time::{Tick, Timestamp};
 /// The system clocks, and the cluster time that is derived from other nodes.
 #[derive(Debug)]
 pub struct SystemClock {
-    start: Instant,
-    cluster: Arc<SharedTime>,
+    started_at: Instant,
+    shared_time: Arc<SharedTime>,
 }
 
 impl SystemClock {
     /// Ticks count from here.
     pub fn start() -> Self {
         Self {
-            start: Instant::now(),
-            cluster: Arc::default(),
+            started_at: Instant::now(),
+            shared_time: Arc::default(),
         }
     }
 
     /// Returns the handle that collects the clock readings of other nodes.
     pub fn cluster(&self) -> Arc<SharedTime> {
-        Arc::clone(&self.cluster)
+        Arc::clone(&self.shared_time)
     }
 }
 
@@ -45,10 +45,10 @@ impl Clock for SystemClock {
     }
 
     fn shared(&self) -> Timestamp {
-        self.cluster.now().unwrap_or_else(|| self.wall())
+        self.shared_time.now().unwrap_or_else(|| self.wall())
     }
 
     fn tick(&self) -> Tick {
-        Tick::from_millis(u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX))
+        Tick::from_millis(u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 }

@@ -52,7 +52,7 @@ pub enum DataError {
 }
 
 /// Adds the path to an I/O error.
-pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> DataError {
+pub(crate) fn file_error(path: &Path) -> impl Fn(io::Error) -> DataError {
     let path = path.to_owned();
     move |source| DataError::File {
         path: path.clone(),
@@ -212,11 +212,11 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataError> {
         private::check(path)?;
         private::set_private_umask();
-        create_folder(path).map_err(at(path))?;
-        private::tighten(path)?;
+        create_folder(path).map_err(file_error(path))?;
+        private::restrict_permissions(path)?;
 
         let lock_path = path.join("lock");
-        let lock = File::create(&lock_path).map_err(at(&lock_path))?;
+        let lock = File::create(&lock_path).map_err(file_error(&lock_path))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 path: path.to_owned(),
@@ -225,7 +225,7 @@ impl DataDir {
             Err(TryLockError::WouldBlock) => Err(DataError::InUse {
                 path: path.to_owned(),
             }),
-            Err(TryLockError::Error(source)) => Err(at(&lock_path)(source)),
+            Err(TryLockError::Error(source)) => Err(file_error(&lock_path)(source)),
         }
     }
 

@@ -54,7 +54,7 @@ pub(crate) async fn init(config: &Config) -> Result<String> {
     let node = node_of(config, stored)?;
 
     let now = SystemClock::start().wall();
-    withdraw_unused(data_dir, stored)?;
+    remove_unused_identity(data_dir, stored)?;
     let identity = ClusterIdentity::init(data_dir, node, config.cluster.shards, now)?;
     Ok(format!(
         "cluster {} with {} shards; this is node {}. Start it, then add other nodes with `umbel ctl cluster join-token`",
@@ -99,14 +99,14 @@ fn node_of(config: &Config, stored: Option<Identity>) -> Result<NodeId> {
 }
 
 /// Removes an identity that has no matching data and so never formed a cluster.
-fn withdraw_unused(data_dir: &Path, stored: Option<Identity>) -> Result<()> {
+fn remove_unused_identity(data_dir: &Path, stored: Option<Identity>) -> Result<()> {
     if let Some(existing) = ClusterIdentity::load(data_dir)? {
         let identity = Identity {
             node: existing.node,
             shards: existing.shards,
         };
         if stored != Some(identity) {
-            existing.withdraw(data_dir)?;
+            existing.undo_init(data_dir)?;
         }
     }
     Ok(())
@@ -196,7 +196,7 @@ pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, Strin
 
 /// Builds the profile that this node advertises.
 pub(crate) async fn profile(config: &Config, link: &Link) -> Result<Profile> {
-    let address = advertised(link).await?;
+    let address = advertised_address(link).await?;
     let has_role = |role| config.cluster.roles.contains(&role);
     Ok(Profile {
         addresses: Addresses {
@@ -216,7 +216,7 @@ pub(crate) async fn profile(config: &Config, link: &Link) -> Result<Profile> {
 
 /// Returns this node's advertised address. Names are resolved here, because peers receive only
 /// addresses.
-async fn advertised(link: &Link) -> Result<SocketAddr> {
+async fn advertised_address(link: &Link) -> Result<SocketAddr> {
     let addresses = match advertised_name(link) {
         Ok(address) if link.advertise.is_none() && address.ip().is_unspecified() => {
             return address_toward_seeds(link).await;
@@ -286,7 +286,7 @@ async fn resolve(name: &str) -> Result<Vec<SocketAddr>> {
 /// than the nodes.
 pub(crate) async fn wait_until_resolved(link: &Link) {
     let mut logged_at: Option<Instant> = None;
-    while let Err(error) = advertised(link).await {
+    while let Err(error) = advertised_address(link).await {
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged_at = Some(Instant::now());
             let reason = format!("{error:#}");
@@ -361,11 +361,11 @@ mod tests {
             (Some("::1"), "[::1]:7400"),
         ] {
             let link = link("127.0.0.1:7400", advertise);
-            let reached = advertised(&link).await.unwrap();
+            let reached = advertised_address(&link).await.unwrap();
             assert_eq!(reached, expected.parse().unwrap(), "{advertise:?}");
         }
         let nowhere = link("127.0.0.1:7400", Some("no-such-name.invalid"));
-        let refused = advertised(&nowhere).await.unwrap_err().to_string();
+        let refused = advertised_address(&nowhere).await.unwrap_err().to_string();
         assert!(refused.contains("no-such-name.invalid:7400"), "{refused}");
     }
 }

@@ -14,7 +14,7 @@ use rustix::{
     process::{geteuid, umask},
 };
 
-use crate::datadir::{DataError, at};
+use crate::datadir::{DataError, file_error};
 
 /// The entries that Umbel creates in a data directory. Other entries are never changed.
 const OWNED_ENTRIES: &[&str] = &[
@@ -54,24 +54,25 @@ fn walk(
 ) -> Result<(), DataError> {
     // The directory's owner controls the link, so root follows it only to that user's files.
     let owner = fs::metadata(folder).ok().map(|stat| stat.uid());
-    let is_ours = |path: &Path, stat: &Metadata| {
+    let may_follow = |path: &Path, stat: &Metadata| {
         !geteuid().is_root() || !path.is_symlink() || Some(stat.uid()) == owner
     };
 
     let roots = OWNED_ENTRIES.iter().map(|name| folder.join(name));
     let roots = roots.filter_map(|path| Some((fs::metadata(&path).ok()?, path)));
-    let mut stack: Vec<(Metadata, PathBuf)> =
-        roots.filter(|(stat, path)| is_ours(path, stat)).collect();
+    let mut stack: Vec<(Metadata, PathBuf)> = roots
+        .filter(|(stat, path)| may_follow(path, stat))
+        .collect();
 
     while let Some((metadata, path)) = stack.pop() {
         visit(&path, &metadata)?;
         if metadata.is_dir() {
             let entries = match fs::read_dir(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                entries => entries.map_err(at(&path))?,
+                entries => entries.map_err(file_error(&path))?,
             };
             for entry in entries {
-                let entry = entry.map_err(at(&path))?;
+                let entry = entry.map_err(file_error(&path))?;
                 // Skip deleted entries, and links, whose permissions have no effect.
                 if let Some(metadata) = entry.metadata().ok().filter(|stat| !stat.is_symlink()) {
                     stack.push((metadata, entry.path()));
@@ -99,7 +100,7 @@ fn check_access(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
     let owner = metadata.uid();
     let user = geteuid().as_raw();
     Err(if owner == user {
-        at(path)(error.into())
+        file_error(path)(error.into())
     } else {
         let path = path.to_owned();
         DataError::Foreign { path, owner, user }
@@ -108,41 +109,44 @@ fn check_access(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
 
 /// Checks that this user can use or create the directory. Changes nothing.
 pub(crate) fn check(folder: &Path) -> Result<(), DataError> {
-    let folder = std::path::absolute(folder).map_err(at(folder))?;
+    let folder = std::path::absolute(folder).map_err(file_error(folder))?;
     let mut ancestors = folder.ancestors();
     if let Some(path) = ancestors.find(|path| path.exists() || path.is_symlink())
         && !path.exists()
     {
-        let (path, target) = (path.to_owned(), fs::read_link(path).map_err(at(path))?);
+        let (path, target) = (
+            path.to_owned(),
+            fs::read_link(path).map_err(file_error(path))?,
+        );
         return Err(DataError::Unmounted { path, target });
     }
 
     let existing = folder.ancestors().find(|path| path.exists());
     let existing = existing.unwrap_or(&folder);
-    let metadata = fs::metadata(existing).map_err(at(existing))?;
+    let metadata = fs::metadata(existing).map_err(file_error(existing))?;
     if !metadata.is_dir() {
-        return Err(at(existing)(io::ErrorKind::NotADirectory.into()));
+        return Err(file_error(existing)(io::ErrorKind::NotADirectory.into()));
     }
     check_access(existing, &metadata)?;
     walk(&folder, &mut check_access)
 }
 
 /// Removes the permissions of group and others, and logs a warning if there were any.
-pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
+pub(crate) fn restrict_permissions(folder: &Path) -> Result<(), DataError> {
     let mut tightened = 0;
     let mut make_private = |path: &Path, metadata: &Metadata| {
         let mode = metadata.permissions().mode();
-        let is_mine = geteuid().is_root() || metadata.uid() == geteuid().as_raw();
-        if mode & OTHERS != 0 && is_mine {
+        let is_owner = geteuid().is_root() || metadata.uid() == geteuid().as_raw();
+        if mode & OTHERS != 0 && is_owner {
             let mode = Permissions::from_mode(mode & !OTHERS);
-            fs::set_permissions(path, mode).map_err(at(path))?;
+            fs::set_permissions(path, mode).map_err(file_error(path))?;
             tightened += 1;
         }
         Ok(())
     };
 
-    if is_ours_alone(folder).map_err(at(folder))? {
-        make_private(folder, &fs::metadata(folder).map_err(at(folder))?)?;
+    if has_only_node_files(folder).map_err(file_error(folder))? {
+        make_private(folder, &fs::metadata(folder).map_err(file_error(folder))?)?;
     }
     walk(folder, &mut make_private)?;
 
@@ -157,7 +161,7 @@ pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
 }
 
 /// Whether a folder is used for nothing else.
-fn is_ours_alone(folder: &Path) -> io::Result<bool> {
+fn has_only_node_files(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name();
         if name != LOST_AND_FOUND && !OWNED_ENTRIES.iter().any(|owned| name == *owned) {
@@ -179,7 +183,7 @@ pub(crate) fn chown_to_owner(folder: &Path) -> Result<Option<String>, DataError>
     if !geteuid().is_root() || !folder.exists() {
         return Ok(None);
     }
-    let owner = fs::metadata(folder).map_err(at(folder))?;
+    let owner = fs::metadata(folder).map_err(file_error(folder))?;
     if owner.uid() == 0 {
         return Ok(Some(format!(
             "{0} belongs to root. To run the node as another user, first run: chown -R USER: {0}",
@@ -191,7 +195,7 @@ pub(crate) fn chown_to_owner(folder: &Path) -> Result<Option<String>, DataError>
         if metadata.uid() == owner.uid() {
             return Ok(());
         }
-        lchown(path, Some(owner.uid()), Some(owner.gid())).map_err(at(path))
+        lchown(path, Some(owner.uid()), Some(owner.gid())).map_err(file_error(path))
     })?;
     Ok(None)
 }
@@ -225,7 +229,7 @@ mod tests {
         for path in &paths {
             open_to_all(path);
         }
-        tighten(&data).unwrap();
+        restrict_permissions(&data).unwrap();
         assert_eq!(paths.map(|path| mode(&path)), [0o700, 0o700, 0o700, 0o600]);
     }
 
@@ -238,7 +242,7 @@ mod tests {
             open_to_all(path);
         }
         open_to_all(home.path());
-        tighten(home.path()).unwrap();
+        restrict_permissions(home.path()).unwrap();
         assert_eq!(
             [home.path(), &theirs, &ours].map(mode),
             [0o755, 0o755, 0o700]
@@ -268,7 +272,7 @@ mod tests {
         open_to_all(&disk.join("1.log"));
         std::os::unix::fs::symlink(&disk, data.join("log")).unwrap();
         std::os::unix::fs::symlink(&data, disk.join("round")).unwrap();
-        tighten(&data).unwrap();
+        restrict_permissions(&data).unwrap();
         assert_eq!(mode(&disk.join("1.log")), 0o600);
     }
 }

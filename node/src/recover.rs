@@ -6,7 +6,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, bail};
 use tokio::{net::TcpStream, time::timeout};
 use umbel_actors::ports::Clock as _;
-use umbel_cluster::meta::{ClusterIdentity, is_foreign, refound};
+use umbel_cluster::meta::{ClusterIdentity, is_in_other_cluster, recreate_cluster};
 use umbel_core::{
     ids::{NodeId, ShardId},
     time::Timestamp,
@@ -35,11 +35,12 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
     }
 
     if !others_are_lost {
-        let emptied = describe_emptied_shards(config, old_identity.shards).await;
-        bail!("{}", warning(&old_identity, &emptied));
+        let empty_shards_note = describe_emptied_shards(config, old_identity.shards).await;
+        bail!("{}", warning(&old_identity, &empty_shards_note));
     }
     for (node, address) in &old_identity.peers {
-        if is_reachable(*address).await && !is_foreign(&old_identity, *address, PROBE_TIMEOUT).await
+        if is_reachable(*address).await
+            && !is_in_other_cluster(&old_identity, *address, PROBE_TIMEOUT).await
         {
             bail!(
                 "node {node} answers at {address}: a cluster with a quorum needs no recovery \
@@ -59,7 +60,7 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
     let now = SystemClock::start().wall();
     let result = rebuild_cluster(&store.ledger(), &old_identity, now).await;
     store.close().await;
-    let (identity, others, skipped) = result?;
+    let (identity, other_nodes, skipped_versions) = result?;
     identity.save(folder)?;
     datadir::end_recovery(folder).with_context(|| folder.display().to_string())?;
 
@@ -68,11 +69,11 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
          data folder and join again",
         identity.cluster,
         identity.shards,
-        list("node", others.iter().map(|node| node.0)),
+        list("node", other_nodes.iter().map(|node| node.0)),
         old_identity.cluster
     )];
     lines.push(format!(
-        "shadow versions and catalog revisions are raised by {skipped}: the other nodes may have used those in between"
+        "shadow versions and catalog revisions are raised by {skipped_versions}: the other nodes may have used those in between"
     ));
 
     for (shards, problem) in [
@@ -100,7 +101,7 @@ async fn rebuild_cluster(
 ) -> Result<(ClusterIdentity, Vec<NodeId>, u64)> {
     let skipped_versions =
         versions::raise_versions(ledger, versions::last_change(ledger)?, now).await?;
-    let (identity, other_nodes) = refound(ledger.as_ref(), old_identity, now).await?;
+    let (identity, other_nodes) = recreate_cluster(ledger.as_ref(), old_identity, now).await?;
     Ok((identity, other_nodes, skipped_versions))
 }
 
@@ -127,14 +128,14 @@ async fn describe_emptied_shards(config: &Config, shards: u16) -> String {
 }
 
 /// Builds the warning that the operator must confirm.
-fn warning(old_identity: &ClusterIdentity, emptied: &str) -> String {
+fn warning(old_identity: &ClusterIdentity, empty_shards_note: &str) -> String {
     let peers = old_identity.peers.iter();
-    let others = list("node", peers.map(|(node, _): &(NodeId, SocketAddr)| node.0));
+    let other_nodes = list("node", peers.map(|(node, _): &(NodeId, SocketAddr)| node.0));
     format!(
         "nothing was changed. This makes a new cluster out of what node {} holds:\n\
          \x20 * What the others acknowledged and this node had not received yet is lost: the amount is unknown.\n\
-         \x20 * {emptied}.\n\
-         \x20 * For {others} of cluster {} there is no way back. If one of them still runs, clients see two clusters.\n\
+         \x20 * {empty_shards_note}.\n\
+         \x20 * For {other_nodes} of cluster {} there is no way back. If one of them still runs, clients see two clusters.\n\
          While a quorum of the nodes runs, or can be started, use `umbel ctl cluster repair` instead: it keeps the replicas of all survivors. With a backup that is newer than this node's data, use `umbel restore`.\n\
          To continue, keep a copy of the data folder and add --other-nodes-are-lost",
         old_identity.node, old_identity.cluster

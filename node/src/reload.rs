@@ -48,18 +48,18 @@ pub(crate) async fn reload_on_sighup(
 #[derive(Clone, Copy)]
 pub(crate) struct TlsWatcher {
     /// The fingerprint at the last poll.
-    seen: u64,
+    polled_fingerprint: u64,
     /// The fingerprint at the last reload, successful or not.
-    attempted: u64,
+    reloaded_fingerprint: u64,
 }
 
 impl TlsWatcher {
     /// Call this before the listeners read the files, so that no change is missed.
     pub(crate) fn new(config: &Config) -> Self {
-        let seen = fingerprint(config);
+        let polled_fingerprint = fingerprint(config);
         Self {
-            seen,
-            attempted: seen,
+            polled_fingerprint,
+            reloaded_fingerprint: polled_fingerprint,
         }
     }
 
@@ -82,11 +82,11 @@ impl TlsWatcher {
         let config = listeners.config();
         let current = fingerprint(&config);
         // Two polls must agree. A half-written list of CAs is valid, and would disconnect devices.
-        if current == self.seen && current != self.attempted {
-            self.attempted = current;
+        if current == self.polled_fingerprint && current != self.reloaded_fingerprint {
+            self.reloaded_fingerprint = current;
             report(&reload(listeners, &config));
         }
-        self.seen = current;
+        self.polled_fingerprint = current;
         self
     }
 }

@@ -73,7 +73,7 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
     for file in files(&config) {
         let location = file.display().to_string();
         match renew(&config.node.data_dir, file, signers) {
-            Ok(None) => warnings::not_renewed(&location, None),
+            Ok(None) => warnings::set_renewal_error(&location, None),
             Ok(Some(certificate)) => renewed.push((location, certificate)),
             Err(reason) => {
                 tracing::warn!(
@@ -81,7 +81,7 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
                     why = reason,
                     "cannot renew the server certificate yet"
                 );
-                warnings::not_renewed(&location, Some(reason));
+                warnings::set_renewal_error(&location, Some(reason));
             },
         }
     }
@@ -96,8 +96,8 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
 
     for (location, certificate) in renewed {
         tracing::info!(place = location, "server certificate renewed");
-        warnings::renewed("server", &certificate);
-        warnings::not_renewed(&location, None);
+        warnings::record_renewal("server", &certificate);
+        warnings::set_renewal_error(&location, None);
     }
 }
 

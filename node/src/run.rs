@@ -141,10 +141,10 @@ fn load(path: Option<&Path>) -> Result<LoadedConfig, ExitCode> {
 
 /// Runs the preflight checks. Returns the configuration or the exit code.
 fn run_preflight(path: Option<&Path>) -> Result<LoadedConfig, ExitCode> {
-    preflight::load_and_check(path).map_err(|error| refused(&error))
+    preflight::load_and_check(path).map_err(|error| preflight_exit_code(&error))
 }
 
-fn refused(error: &PreflightError) -> ExitCode {
+fn preflight_exit_code(error: &PreflightError) -> ExitCode {
     print_error(error);
     if error.is_configuration() {
         ExitCode::from(USAGE)
@@ -169,7 +169,7 @@ async fn config_command(command: &ConfigCommand) -> ExitCode {
 async fn check(path: Option<&Path>) -> Result<ExitCode, ExitCode> {
     let loaded = run_preflight(path)?;
     let to_do = preflight::check_environment(&loaded, path).await;
-    for to_do in to_do.map_err(|error| refused(&error))? {
+    for to_do in to_do.map_err(|error| preflight_exit_code(&error))? {
         print_error(format_args!("to do: {to_do}"));
     }
     for warning in warnings::collect_warnings(&loaded.config, SystemClock::start().wall()) {

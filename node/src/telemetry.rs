@@ -91,7 +91,7 @@ pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
 
 #[cfg(test)]
 mod tests {
-    use umbel_services::metrics::label;
+    use umbel_services::metrics::escape_label;
 
     use super::*;
 
@@ -100,7 +100,7 @@ mod tests {
         let recorder = PrometheusBuilder::new().build_recorder();
         metrics::with_local_recorder(&recorder, || {
             for site in [r"a\b", r"a\\b", r#"\"q"#] {
-                metrics::gauge!("devices", "site" => label(site)).set(1);
+                metrics::gauge!("devices", "site" => escape_label(site)).set(1);
             }
         });
         let page = recorder.handle().render();

@@ -12,7 +12,7 @@ use umbel_core::{cluster::ClusterMap, time::Timestamp};
 use umbel_pki::{
     ValidityPeriod, ValidityStatus, format_unix_time, load_certificates, public_key, subject,
 };
-use umbel_services::metrics::label;
+use umbel_services::metrics::escape_label;
 
 use crate::{
     config::{self, Config, Identity, ListenerKind},
@@ -92,14 +92,14 @@ pub(crate) fn mode_warning(map: &ClusterMap) -> Option<String> {
 }
 
 /// Records an automatic renewal with the same key.
-pub(crate) fn renewed(role: &'static str, certificate: &CertificateDer<'_>) {
+pub(crate) fn record_renewal(role: &'static str, certificate: &CertificateDer<'_>) {
     let mut watched = USED.lock();
-    watch(&mut watched, role, "", std::slice::from_ref(certificate));
+    add_watched(&mut watched, role, "", std::slice::from_ref(certificate));
     update_expiry_gauges(&watched);
 }
 
 /// Records why a due renewal failed. `None` clears the warning.
-pub(crate) fn not_renewed(location: &str, reason: Option<String>) {
+pub(crate) fn set_renewal_error(location: &str, reason: Option<String>) {
     let mut overdue = NOT_RENEWED.lock();
     match reason {
         Some(reason) => drop(overdue.insert(location.to_owned(), reason)),
@@ -111,7 +111,7 @@ pub(crate) fn not_renewed(location: &str, reason: Option<String>) {
 /// trigger an alert.
 fn update_expiry_gauges(certificates: &[WatchedCertificate]) {
     let set = |role: &'static str, subject: &str, expiry: f64| {
-        gauge!(EXPIRY, "certificate" => role, "subject" => label(subject)).set(expiry);
+        gauge!(EXPIRY, "certificate" => role, "subject" => escape_label(subject)).set(expiry);
     };
 
     let current = certificates
@@ -227,7 +227,7 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
             });
         }
         let cas = load_certificates(ca).unwrap_or_default();
-        watch(&mut watched, "authority", &location("tls.ca", ca), &cas);
+        add_watched(&mut watched, "authority", &location("tls.ca", ca), &cas);
     }
 
     let api = config
@@ -238,7 +238,7 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
     if let Some(api_file) = api.filter(|api_file| Some(*api_file) != shared) {
         let chain = renewal::chain(data_dir, api_file).unwrap_or_default();
         let location = format!("api.certificate: {}", api_file.display());
-        watch(&mut watched, "server", &location, &chain);
+        add_watched(&mut watched, "server", &location, &chain);
     }
 
     let identity = ClusterIdentity::load(data_dir).ok().flatten();
@@ -255,14 +255,14 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
                 identity.ca_certificate,
             ),
         ] {
-            watch(&mut watched, role, location, &[CertificateDer::from(der)]);
+            add_watched(&mut watched, role, location, &[CertificateDer::from(der)]);
         }
     }
     watched
 }
 
 /// Adds certificates, one per key. A renewed certificate counts with its latest expiry.
-fn watch(
+fn add_watched(
     watched: &mut Vec<WatchedCertificate>,
     role: &'static str,
     location: &str,
@@ -432,13 +432,13 @@ mod tests {
     #[test]
     fn an_overdue_renewal_is_reported_until_it_succeeds() {
         let _alone = PROCESS.lock();
-        not_renewed("server.pem", Some("the disk is full".to_owned()));
+        set_renewal_error("server.pem", Some("the disk is full".to_owned()));
         let found = certificate_warnings(NOW);
         assert!(
             found.len() == 1 && found[0].contains("the disk is full"),
             "{found:?}"
         );
-        not_renewed("server.pem", None);
+        set_renewal_error("server.pem", None);
         assert!(certificate_warnings(NOW).is_empty());
     }
 
@@ -457,7 +457,7 @@ mod tests {
         fs::write(&path, pems.concat()).unwrap();
 
         let mut watched = Vec::new();
-        watch(
+        add_watched(
             &mut watched,
             "authority",
             "tls.ca",

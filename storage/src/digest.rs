@@ -17,12 +17,12 @@ pub(crate) fn hash_row(table: u8, key: &[u8], value: &[u8]) -> u128 {
 
 impl Digest {
     #[must_use]
-    pub(crate) fn plus(self, row: u128) -> Self {
-        Self(self.0.wrapping_add(row))
+    pub(crate) fn plus(self, row_hash: u128) -> Self {
+        Self(self.0.wrapping_add(row_hash))
     }
 
     #[must_use]
-    pub(crate) fn minus(self, row: u128) -> Self {
-        Self(self.0.wrapping_sub(row))
+    pub(crate) fn minus(self, row_hash: u128) -> Self {
+        Self(self.0.wrapping_sub(row_hash))
     }
 }

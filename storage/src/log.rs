@@ -27,7 +27,7 @@ use umbel_core::ids::ShardId;
 pub use open::OpenError;
 pub use queue::FatalHandler;
 pub use raft_log::{Log, LogOptions};
-pub(crate) use view::gap;
+pub(crate) use view::find_gap;
 
 use crate::space::WritePurpose;
 

@@ -48,9 +48,9 @@ pub mod space {
             clippy::cast_precision_loss,
             reason = "a gauge is a float; 2^53 bytes are exact"
         )]
-        let number = |bytes: u64| bytes as f64;
-        metrics::gauge!(FREE).set(number(free_bytes));
-        metrics::gauge!(RESERVE).set(number(reserve_bytes));
+        let as_f64 = |bytes: u64| bytes as f64;
+        metrics::gauge!(FREE).set(as_f64(free_bytes));
+        metrics::gauge!(RESERVE).set(as_f64(reserve_bytes));
         metrics::gauge!(FULL).set(f64::from(u8::from(is_full)));
     }
 }
@@ -95,14 +95,14 @@ pub mod log {
         metrics::gauge!(DISK_SLOW).set(0.0);
     }
 
-    pub(crate) fn flushed(duration: Duration, entries: u64, bytes: u64) {
+    pub(crate) fn record_flush(duration: Duration, entries: u64, bytes: u64) {
         metrics::counter!(FLUSHES).increment(1);
         metrics::counter!(ENTRIES).increment(entries);
         metrics::counter!(WRITTEN).increment(bytes);
         metrics::histogram!(FLUSH).record(duration);
     }
 
-    pub(crate) fn disk_slow(is_slow: bool, average: Duration) {
+    pub(crate) fn record_disk_slow(is_slow: bool, average: Duration) {
         metrics::gauge!(DISK_SLOW).set(f64::from(u8::from(is_slow)));
         let sync_ms = u64::try_from(average.as_millis()).unwrap_or(u64::MAX);
         if is_slow {
@@ -115,7 +115,7 @@ pub mod log {
         }
     }
 
-    pub(crate) fn size(bytes: u64) {
+    pub(crate) fn record_size(bytes: u64) {
         #[expect(
             clippy::cast_precision_loss,
             reason = "a gauge is a float; 2^53 bytes are exact"
@@ -147,15 +147,15 @@ pub mod state {
         describe_gauge!(SIZE, Unit::Bytes, "Size of the state store on disk");
     }
 
-    pub(crate) fn applied(rows: usize) {
+    pub(crate) fn count_applied(rows: usize) {
         metrics::counter!(WRITES).increment(rows as u64);
     }
 
-    pub(crate) fn scrubbed(rows: usize) {
+    pub(crate) fn count_scrubbed(rows: usize) {
         metrics::counter!(SCRUBBED).increment(rows as u64);
     }
 
-    pub(crate) fn damaged(shards: usize) {
+    pub(crate) fn record_damaged(shards: usize) {
         #[expect(
             clippy::cast_precision_loss,
             reason = "a gauge is a float; shards are few"
@@ -163,7 +163,7 @@ pub mod state {
         metrics::gauge!(DAMAGED).set(shards as f64);
     }
 
-    pub(crate) fn size(bytes: u64) {
+    pub(crate) fn record_size(bytes: u64) {
         #[expect(
             clippy::cast_precision_loss,
             reason = "a gauge is a float; 2^53 bytes are exact"

@@ -57,11 +57,11 @@ pub enum PeerError {
     #[error("the send queue for node {0} is full")]
     Busy(NodeId),
     /// The peer rejected the request without executing it.
-    #[error("node {node} refused: {why}")]
+    #[error("node {node} refused: {reason}")]
     Refused {
         node: NodeId,
         /// The peer's error message.
-        why: String,
+        reason: String,
     },
     /// The request timed out or the link broke. The peer may have executed it.
     #[error("node {0} did not answer: the outcome is unknown")]

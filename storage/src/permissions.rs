@@ -13,7 +13,7 @@ const DIR_MODE: u32 = 0o700;
 const OPEN_TO_OTHERS: u32 = 0o077;
 
 /// Creates a directory if needed, and recursively removes group and other permissions.
-pub(crate) fn dir(path: &Path) -> io::Result<()> {
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(DIR_MODE)
@@ -77,7 +77,7 @@ mod tests {
             let found = fs::metadata(home.path().join(name)).expect("there");
             found.permissions().mode() & 0o777
         };
-        dir(&home.path().join("new/inner")).expect("made");
+        create_private_dir(&home.path().join("new/inner")).expect("made");
         create(&home.path().join("new/file")).expect("made");
         assert_eq!((mode("new/inner"), mode("new/file")), (0o700, 0o600));
         let old = home.path().join("old");
@@ -87,7 +87,7 @@ mod tests {
             let open = Permissions::from_mode(open);
             fs::set_permissions(home.path().join(name), open).expect("opened");
         }
-        dir(&old).expect("closed");
+        create_private_dir(&old).expect("closed");
         assert_eq!((mode("old"), mode("old/row")), (0o700, 0o600));
     }
 }

@@ -27,8 +27,11 @@ const SHADOW: u8 = 1;
 pub const DEFAULT_SHADOW_TOMBSTONE_KEY: &[u8] = &[0];
 
 /// Encodes a client record in a format that release `oldest` and later can read.
-pub fn encode_device(record: &DeviceRecord, oldest: Release) -> Result<Vec<u8>, CodecError> {
-    let is_marked = record.unproven && oldest >= Release::V0_2;
+pub fn encode_device(
+    record: &DeviceRecord,
+    oldest_release: Release,
+) -> Result<Vec<u8>, CodecError> {
+    let is_marked = record.unproven && oldest_release >= Release::V0_2;
     codec::encode(if is_marked { DEVICE_UNPROVEN } else { DEVICE }, record)
 }
 
@@ -127,13 +130,13 @@ mod tests {
             epoch: SessionEpoch(7),
             version_number: Some(VersionNumber {
                 value: 3,
-                until: Some(AT),
+                resets_at: Some(AT),
             }),
             session: Some(Session {
                 epoch: SessionEpoch(7),
                 kind: Kind::Device,
                 protocol: 5,
-                clean: false,
+                clean_start: false,
                 expiry: 60,
                 durable: true,
                 will: Some(will()),
@@ -150,7 +153,7 @@ mod tests {
             pending_wills: vec![PendingWill {
                 epoch: SessionEpoch(6),
                 will: will(),
-                due: AT,
+                due_at: AT,
                 sent: false,
             }],
             attributes: Attributes {
@@ -176,7 +179,7 @@ mod tests {
     fn shadow() -> StoredShadow {
         let section = |state: &str| StoredSection {
             state: state.into(),
-            stamps: vec![1, 300],
+            timestamps: vec![1, 300],
         };
         StoredShadow {
             version: 12,

@@ -179,7 +179,7 @@ enum Frame<'a> {
 /// Writes one snapshot: the header at once, then rows, then [`Writer::finish`].
 pub(crate) struct Writer<W> {
     out: W,
-    rows: u64,
+    row_count: u64,
     digest: Digest,
 }
 
@@ -196,30 +196,30 @@ impl<W: io::Write> Writer<W> {
         };
         let mut writer = Self {
             out,
-            rows: 0,
+            row_count: 0,
             digest: Digest::default(),
         };
-        writer.frame(&header)?;
+        writer.write_frame(&header)?;
         Ok(writer)
     }
 
-    pub(crate) fn row(&mut self, table: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.rows += 1;
+    pub(crate) fn write_row(&mut self, table: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.row_count += 1;
         self.digest = self.digest.plus(digest::hash_row(table, key, value));
-        self.frame(&Frame::Row { table, key, value })
+        self.write_frame(&Frame::Row { table, key, value })
     }
 
     pub(crate) fn finish(mut self) -> io::Result<(W, Digest)> {
         let digest = self.digest;
-        self.frame(&Frame::End {
-            rows: self.rows,
+        self.write_frame(&Frame::End {
+            rows: self.row_count,
             digest: digest.0,
         })?;
         self.out.flush()?;
         Ok((self.out, digest))
     }
 
-    fn frame<T: Serialize>(&mut self, content: &T) -> io::Result<()> {
+    fn write_frame<T: Serialize>(&mut self, content: &T) -> io::Result<()> {
         let bytes = codec::encode(FORMAT, content).map_err(io::Error::other)?;
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         self.out.write_all(&length.to_le_bytes())?;
@@ -315,7 +315,9 @@ pub fn extract_tables(source: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, St
         shard,
         |table, key, value| {
             if tables.contains(&table) {
-                writer.row(table as u8, key, value).map_err(io_error)?;
+                writer
+                    .write_row(table as u8, key, value)
+                    .map_err(io_error)?;
             }
             Ok(())
         },

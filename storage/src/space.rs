@@ -108,7 +108,7 @@ struct ProbeState {
     write_error: Option<String>,
     /// The file system is read-only, so freeing space does not help.
     is_read_only: bool,
-    tried_at: Option<Instant>,
+    last_trial_at: Option<Instant>,
     trial: Option<Trial>,
 }
 
@@ -234,11 +234,11 @@ impl DiskSpace {
         let mut state = self.probe_state.lock();
         let now = Instant::now();
         state.probed_at = Some(now);
-        state.tried_at = Some(now);
+        state.last_trial_at = Some(now);
         state.write_error = Some(error.to_string());
         // Discard any trial that started before this failure.
         state.trial = None;
-        self.set(Level::Nothing, &state);
+        self.set_level(Level::Nothing, &state);
     }
 
     /// Probes now and returns `true` if there is no space even for maintenance.
@@ -294,12 +294,12 @@ impl DiskSpace {
                 self.free_bytes.store(free_bytes, Ordering::Relaxed);
                 state.is_read_only = false;
                 let level = self.compute_level(free_bytes, &mut state);
-                self.set(level, &state);
+                self.set_level(level, &state);
             },
             Err(error) if is_disk_unwritable(&error) => {
                 state.is_read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
                 state.write_error = Some(error.to_string());
-                self.set(Level::Nothing, &state);
+                self.set_level(Level::Nothing, &state);
             },
             Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
         }
@@ -349,16 +349,16 @@ impl DiskSpace {
 
         let trial_interval = self.probe_interval * PROBES_BETWEEN_TRIALS;
         if state
-            .tried_at
+            .last_trial_at
             .is_none_or(|at| at.elapsed() >= trial_interval)
         {
-            state.tried_at = Some(Instant::now());
+            state.last_trial_at = Some(Instant::now());
             state.trial = begin_trial(dir.clone());
         }
         false
     }
 
-    fn set(&self, level: Level, state: &ProbeState) {
+    fn set_level(&self, level: Level, state: &ProbeState) {
         let previous = Level::from_u8(self.level.swap(level as u8, Ordering::Relaxed));
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         let reserve_bytes = self.reserve_bytes;

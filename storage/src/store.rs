@@ -32,7 +32,7 @@ use umbel_core::ids::ShardId;
 
 use self::{
     progress::{Progress, empty_intent},
-    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split},
+    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split_row_key},
     shard::{Applied, ScrubPass, Shard},
     snapshots::{Snapshots, to_state_error},
 };
@@ -123,7 +123,7 @@ impl StateStore {
             snapshots,
             scrub_cursor: AtomicUsize::new(0),
         };
-        names::damaged(store.damaged().len());
+        names::record_damaged(store.damaged().len());
         store
     }
 
@@ -163,7 +163,7 @@ impl StateStore {
         id: ShardId,
         call: impl FnOnce(&Rows) -> Result<T, RowError>,
     ) -> Result<T, StateError> {
-        let _switching = self.switch_lock.read_recursive();
+        let _switch_guard = self.switch_lock.read_recursive();
         // Do not block: reopening can be slow, so report a full disk instead.
         let rows = self.rows.try_read();
         let Some(rows) = rows.as_ref().and_then(|rows| rows.as_ref()) else {
@@ -237,7 +237,7 @@ impl StateStore {
 
         applied.reset(mark.cloned().unwrap_or_default());
         shard.clear_damage();
-        names::damaged(self.damaged().len());
+        names::record_damaged(self.damaged().len());
         Ok(())
     }
 
@@ -245,25 +245,25 @@ impl StateStore {
     fn scrub_shard(&self, id: ShardId, shard: &Shard, rows_max: usize) -> Result<bool, StateError> {
         let mut applied = shard.applied.lock();
         let start = || ScrubPass {
-            after: row_key(id, PROGRESS_TABLE, &[]),
+            last_key: row_key(id, PROGRESS_TABLE, &[]),
             ..ScrubPass::default()
         };
         let mut pass = applied.scrub_pass.take().unwrap_or_else(start);
 
         let page = self.with_rows(id, |rows| {
-            rows.scan(&id.0.to_be_bytes(), Some(&pass.after), rows_max)
+            rows.scan(&id.0.to_be_bytes(), Some(&pass.last_key), rows_max)
         })?;
         for (key, value) in &page {
-            let (table, row) = split(key);
-            pass.sum = pass.sum.plus(digest::hash_row(table, row, value));
+            let (table, row) = split_row_key(key);
+            pass.digest = pass.digest.plus(digest::hash_row(table, row, value));
         }
-        names::scrubbed(page.len());
+        names::count_scrubbed(page.len());
 
         let is_complete = page.len() < rows_max;
         if let Some((last, _)) = page.into_iter().next_back() {
-            pass.after = last;
+            pass.last_key = last;
         }
-        if is_complete && pass.sum != applied.mark.digest {
+        if is_complete && pass.digest != applied.mark.digest {
             self.quarantine(id, "scrub: the digest does not match the rows");
         } else if !is_complete {
             applied.scrub_pass = Some(pass);
@@ -289,7 +289,7 @@ impl State for StateStore {
     ) -> Result<Pairs, ReadError> {
         // Nodes cache the cluster map by its revision, so a scan must not see a part of an entry.
         let map_shard = self.shard(shard).ok().filter(|_| table == Table::Cluster);
-        let _storing = map_shard.map(|shard| shard.storing.lock());
+        let _write_guard = map_shard.map(|shard| shard.write_lock.lock());
 
         let prefix = row_key(shard, table as u8, prefix);
         let after = after.map(|after| row_key(shard, table as u8, after));
@@ -298,7 +298,7 @@ impl State for StateStore {
         })?;
         Ok(page
             .into_iter()
-            .map(|(key, value)| (split(&key).1.to_vec(), value))
+            .map(|(key, value)| (split_row_key(&key).1.to_vec(), value))
             .collect())
     }
 
@@ -344,7 +344,7 @@ impl State for StateStore {
         })?;
         crash::point("state.checkpoint.after");
 
-        names::size(self.size_bytes());
+        names::record_size(self.size_bytes());
         Ok(mark)
     }
 
@@ -428,7 +428,7 @@ impl State for StateStore {
     }
 
     fn drop_shard(&self, shard: ShardId) -> Result<(), StateError> {
-        let _snapshotting = self.shard(shard)?.snapshot_lock.lock();
+        let _snapshot_guard = self.shard(shard)?.snapshot_lock.lock();
         let mut applied = self.shard(shard)?.applied.lock();
         self.rebuild(shard, &mut applied, None, |_| Ok(()))
     }
@@ -455,7 +455,7 @@ impl State for StateStore {
         if let Ok(shard) = self.shard(shard) {
             shard.set_damaged(detail.to_owned());
         }
-        names::damaged(self.damaged().len());
+        names::record_damaged(self.damaged().len());
     }
 
     fn is_stalled(&self) -> bool {
@@ -486,7 +486,7 @@ impl State for StateStore {
             return false;
         }
 
-        names::size(self.size_bytes());
+        names::record_size(self.size_bytes());
         let next = (index + 1) % self.shards.len().max(1);
         self.scrub_cursor.store(next, Ordering::Relaxed);
         next == 0

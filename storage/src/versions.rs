@@ -38,14 +38,14 @@ pub fn raise_shadow(key: &[u8], row: &[u8], count: u64) -> Result<Write, CodecEr
 }
 
 /// Returns the version above which new shadows start. `row` has the key [`DEFAULT_SHADOW_TOMBSTONE_KEY`].
-fn floor(row: Option<&[u8]>) -> Result<u64, CodecError> {
+fn version_floor(row: Option<&[u8]>) -> Result<u64, CodecError> {
     row.map_or(Ok(0), |row| Ok(record::decode_shadow(row)?.version))
 }
 
 /// Returns the write that raises the version above which new shadows start.
 pub fn raise_floor(row: Option<&[u8]>, count: u64) -> Result<Write, CodecError> {
     let tombstone = StoredShadow {
-        version: floor(row)?.saturating_add(count),
+        version: version_floor(row)?.saturating_add(count),
         updated_at: Timestamp::from_millis(u64::MAX),
         ..StoredShadow::default()
     };

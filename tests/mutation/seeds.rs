@@ -104,7 +104,7 @@ pub(crate) const RECORD_WORDS: &[&[u8]] = &[
 pub(crate) fn records() -> Vec<Vec<u8>> {
     let section = |state: &str, stamps: &[u64]| StoredSection {
         state: state.to_owned(),
-        stamps: stamps.to_vec(),
+        timestamps: stamps.to_vec(),
     };
     let shadow = StoredShadow {
         version: 7,

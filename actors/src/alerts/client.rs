@@ -29,13 +29,13 @@ impl FleetRouter {
 }
 
 impl AlertStore {
-    pub async fn list(&self, listing: AlertListQuery) -> Result<AlertPage, Refused> {
-        self.0.0.call(ListAlerts { listing }).await
+    pub async fn list(&self, query: AlertListQuery) -> Result<AlertPage, Refused> {
+        self.0.0.call(ListAlerts { query }).await
     }
 
     /// Lists deliveries, newest first.
-    pub async fn deliveries(&self, listing: AlertListQuery) -> Result<Vec<Delivery>, Refused> {
-        self.0.0.call(ListDeliveries { listing }).await
+    pub async fn deliveries(&self, query: AlertListQuery) -> Result<Vec<Delivery>, Refused> {
+        self.0.0.call(ListDeliveries { query }).await
     }
 
     /// Appends a finished delivery to the delivery log and returns it with its assigned number.
@@ -54,7 +54,7 @@ impl AlertStore {
             .0
             .call(AcknowledgeAlert {
                 alert,
-                by: user,
+                user,
                 comment,
             })
             .await
@@ -101,7 +101,7 @@ impl AlertStore {
         groups.tracked = Some(Arc::new(tracked.clone()));
         for (part, reported_devices) in parts {
             groups += GroupCounts {
-                named: reported_devices,
+                reported_devices,
                 ..part
             };
         }

@@ -94,9 +94,13 @@ pub(super) async fn survey(
     probe: Probe,
     mut groups: GroupCounts,
 ) -> Result<GroupCounts, Refused> {
-    let shards = fleet.owned(shards)?;
+    let shards = fleet.require_owned_shards(shards)?;
     // An unknown field can only come from a node with a newer release.
-    let group_by = probe.by.as_deref().map(Field::parse_grouping).transpose();
+    let group_by = probe
+        .group_by
+        .as_deref()
+        .map(Field::parse_grouping)
+        .transpose();
     let group_by = group_by.map_err(|_unknown| Refused::Unavailable)?;
 
     let read = move || {
@@ -122,7 +126,7 @@ fn survey_shard(
 
     let evaluate_metric = |device: &DeviceId, was_online| {
         probe
-            .concern
+            .condition
             .metric()
             .map_or(DeviceVerdict::Healthy, |metric| {
                 let table = shard.latest.read();
@@ -136,12 +140,12 @@ fn survey_shard(
                     && tracked.as_ref().map_or_else(
                         || {
                             latest.is_some()
-                                || (was_online && observed_for < probe.concern.window())
+                                || (was_online && observed_for < probe.condition.window())
                         },
                         |ids| ids.contains(device.as_str()),
                     );
 
-                probe.concern.evaluate_latest(
+                probe.condition.evaluate_latest(
                     latest,
                     MetricContext {
                         observed_for,
@@ -179,10 +183,10 @@ fn survey_shard(
         }
     }
 
-    if probe.concern.metric().is_some() {
+    if probe.condition.metric().is_some() {
         // A gateway can publish for an unregistered device.
         let blank_record = DeviceRecord::new(Kind::Device, now);
-        for device in unregistered(shard, tracked.as_deref())
+        for device in unregistered_devices(shard, tracked.as_deref())
             .iter()
             .filter(|device| !shard.has_device(device))
         {
@@ -195,7 +199,7 @@ fn survey_shard(
 
 /// The devices that may lack a record: those that reported without one, and tracked ones whose values were lost in a restart
 /// or a shard move.
-fn unregistered(shard: &Shard, tracked: Option<&BTreeSet<String>>) -> Vec<DeviceId> {
+fn unregistered_devices(shard: &Shard, tracked: Option<&BTreeSet<String>>) -> Vec<DeviceId> {
     let latest = shard.latest.read();
     let shards = shard.common.ledger.shards();
     let lost = tracked

@@ -73,7 +73,7 @@ impl Rpc for SurveyDevices {
 /// Lists alerts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListAlerts {
-    pub listing: AlertListQuery,
+    pub query: AlertListQuery,
 }
 
 impl Rpc for ListAlerts {
@@ -88,8 +88,8 @@ impl Rpc for ListAlerts {
             let problems = alerts.problems();
             let problems = problems.map(|(rule, reason)| (rule.clone(), reason.to_owned()));
             AlertPage {
-                alerts: alerts.list(&self.listing),
-                evaluated_at: alerts.evaluated_at(self.listing.name.as_ref()),
+                alerts: alerts.list(&self.query),
+                evaluated_at: alerts.evaluated_at(self.query.name.as_ref()),
                 problems: problems.collect(),
             }
         });
@@ -100,7 +100,7 @@ impl Rpc for ListAlerts {
 /// Lists deliveries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListDeliveries {
-    pub listing: AlertListQuery,
+    pub query: AlertListQuery,
 }
 
 impl Rpc for ListDeliveries {
@@ -112,7 +112,7 @@ impl Rpc for ListDeliveries {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         fleet
-            .with_alerts(|alerts| alerts.deliveries(&self.listing))
+            .with_alerts(|alerts| alerts.deliveries(&self.query))
             .await
     }
 }
@@ -122,7 +122,7 @@ impl Rpc for ListDeliveries {
 pub struct AcknowledgeAlert {
     pub alert: u64,
     /// The acknowledging user.
-    pub by: String,
+    pub user: String,
     pub comment: Option<String>,
 }
 
@@ -140,7 +140,7 @@ impl Rpc for AcknowledgeAlert {
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let now = fleet.common.clock.shared();
         let update = fleet.with_alerts(|alerts| {
-            let alert = alerts.acknowledge(self.alert, &self.by, self.comment.as_deref(), now);
+            let alert = alerts.acknowledge(self.alert, &self.user, self.comment.as_deref(), now);
             alert.cloned().map(Box::new)
         });
         update.await
@@ -181,7 +181,7 @@ impl Rpc for TrackDevices {
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let groups = GroupCounts::tracking(self.tracked.into());
         let mut groups = owner::survey(fleet, &self.shards, self.probe, groups).await?;
-        let reported_devices = std::mem::take(&mut groups.named);
+        let reported_devices = std::mem::take(&mut groups.reported_devices);
         Ok((groups, reported_devices))
     }
 }

@@ -82,7 +82,7 @@ fn alert_rpc_encoding_is_stable() {
     let bound = Bound {
         is_upper: true,
         limit: 2.0,
-        clear: 1.0,
+        clear_value: 1.0,
     };
     let conditions = [
         DeviceCondition::Offline,
@@ -102,9 +102,9 @@ fn alert_rpc_encoding_is_stable() {
         AlertRequest::Survey(SurveyDevices {
             shards: vec![ShardId(4)],
             probe: Probe {
-                among,
-                by,
-                concern: condition,
+                devices: among,
+                group_by: by,
+                condition,
             },
         })
     });
@@ -112,23 +112,23 @@ fn alert_rpc_encoding_is_stable() {
     let deliveries = alerts().deliveries(&listing());
     let requests = surveys.into_iter().chain([
         AlertRequest::List(ListAlerts {
-            listing: AlertListQuery {
+            query: AlertListQuery {
                 states: vec![State::Silenced],
                 after: Some((true, 7)),
                 ..listing()
             },
         }),
         AlertRequest::Deliveries(ListDeliveries {
-            listing: AlertListQuery {
+            query: AlertListQuery {
                 alert: Some(1),
                 name: Some(name("c")),
-                within: Some(query),
+                device_scope: Some(query),
                 ..listing()
             },
         }),
         AlertRequest::Acknowledge(AcknowledgeAlert {
             alert: 1,
-            by: "a".to_owned(),
+            user: "a".to_owned(),
             comment: None,
         }),
         AlertRequest::Record(RecordDelivery {
@@ -143,8 +143,8 @@ fn alert_rpc_encoding_is_stable() {
         GroupCount {
             population: 4,
             affected: 3,
-            by_us: 2,
-            unsure: 1,
+            cluster_caused: 2,
+            uncertain: 1,
             examples,
         },
     );
@@ -176,9 +176,9 @@ fn tracked_device_encoding_of_release_0_3_is_stable() {
     };
 
     let probe = Probe {
-        among: None,
-        by: None,
-        concern: DeviceCondition::Offline,
+        devices: None,
+        group_by: None,
+        condition: DeviceCondition::Offline,
     };
     let request = AlertRequest::Track(TrackDevices {
         shards: vec![ShardId(4)],
@@ -237,14 +237,14 @@ async fn a_device_that_is_registered_again_does_not_inherit_an_alert() {
     let world = Fixture::new(fast_config()).await;
     let (router, id) = (&world.router, device("d"));
     let probe = Probe {
-        among: None,
-        by: None,
-        concern: DeviceCondition::Metric {
+        devices: None,
+        group_by: None,
+        condition: DeviceCondition::Metric {
             name: "m".to_owned(),
             bound: Bound {
                 is_upper: true,
                 limit: 2.0,
-                clear: 1.0,
+                clear_value: 1.0,
             },
             max_age: Duration::from_mins(1),
         },
@@ -252,7 +252,7 @@ async fn a_device_that_is_registered_again_does_not_inherit_an_alert() {
     let is_still_in_alert = async || {
         let (store, tracked) = (router.alerts().expect("supported"), ["d".to_owned()].into());
         let (groups, _) = store.survey(&probe, &tracked).await.expect("served");
-        groups.named != GroupCounts::default().named
+        groups.reported_devices != GroupCounts::default().reported_devices
     };
     router.create_device(&id, "{}".into()).await.expect("new");
     assert!(is_still_in_alert().await, "missing data resolves no alert");

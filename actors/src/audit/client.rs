@@ -188,8 +188,8 @@ fn merge_pages(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
     let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
 
     // A retried entry can be in two shards. The copy with the highest count is the latest.
-    entries.sort_by_key(|entry| Reverse((entry.stamp, entry.count)));
-    entries.dedup_by_key(|entry| entry.stamp);
+    entries.sort_by_key(|entry| Reverse((entry.id, entry.count)));
+    entries.dedup_by_key(|entry| entry.id);
     for entry in &mut entries {
         // A provisional entry stands for one request.
         entry.count = entry.count.max(1);
@@ -199,7 +199,7 @@ fn merge_pages(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
         &mut entries,
         cursors,
         limit,
-        |entry| entry.stamp,
+        |entry| entry.id,
         |a, b| b.cmp(a),
     );
     EntryPage { entries, next }

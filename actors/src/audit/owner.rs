@@ -93,7 +93,7 @@ impl LocalFleet {
             after: Some(start),
         };
         source.fill(REDACTION_PAGE)?;
-        let next = source.rows.get(REDACTION_PAGE - 1).map(|entry| entry.stamp);
+        let next = source.rows.get(REDACTION_PAGE - 1).map(|entry| entry.id);
 
         let mut writes = Vec::new();
         for entry in &mut source.rows {
@@ -108,7 +108,7 @@ impl LocalFleet {
 
 fn put_entry(entry: &Entry) -> Result<Write, Refused> {
     let value = codec::encode(FORMAT, entry).map_err(|_too_large| Refused::TooLarge)?;
-    Ok(Write::put(Table::Audit, entry.stamp.key(), value))
+    Ok(Write::put(Table::Audit, entry.id.key(), value))
 }
 
 /// Buffered cursor over one shard's entries.
@@ -167,7 +167,7 @@ pub(super) fn page(
     let now = shards.first().map(|shard| shard.common.clock.shared());
     let is_hidden = |entry: &Entry| {
         entry.count == PROVISIONAL
-            && now.is_some_and(|now| now.since(entry.stamp.at) < PROVISIONAL_HIDDEN_FOR)
+            && now.is_some_and(|now| now.since(entry.id.at) < PROVISIONAL_HIDDEN_FOR)
     };
 
     let mut page = EntryPage::default();
@@ -183,12 +183,12 @@ pub(super) fn page(
         // entry, the highest count wins.
         let sort_key = |source: &&mut Source<'_>| {
             let first = source.rows.front();
-            first.map(|entry| (entry.stamp, entry.count))
+            first.map(|entry| (entry.id, entry.count))
         };
         let source = sources.iter_mut().max_by_key(sort_key);
         let entry = source.and_then(|source| source.rows.pop_front());
         let Some(entry) =
-            entry.filter(|entry| filter.since.is_none_or(|since| entry.stamp.at >= since))
+            entry.filter(|entry| filter.since.is_none_or(|since| entry.id.at >= since))
         else {
             page.next = None;
             return Ok(page);
@@ -197,7 +197,7 @@ pub(super) fn page(
         if page.entries.len() >= limit || bytes > PAGE_BYTES_MAX {
             return Ok(page);
         }
-        page.next = Some(entry.stamp);
+        page.next = Some(entry.id);
         if filter.matches(&entry) && !is_hidden(&entry) {
             bytes += entry.estimated_bytes();
             page.entries.push(entry);

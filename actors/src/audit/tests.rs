@@ -28,8 +28,8 @@ fn entry(net: &TestCluster, number: u64) -> Entry {
         number,
     };
     Entry {
-        stamp,
-        by: if number.is_multiple_of(10) {
+        id: stamp,
+        caller: if number.is_multiple_of(10) {
             "anna"
         } else {
             "bob"
@@ -64,7 +64,7 @@ async fn numbers(net: &TestCluster, filter: &Filter, limit: usize) -> Vec<u64> {
     loop {
         let page = page(net, filter.clone(), before, limit).await;
         assert!(page.entries.len() <= limit && page.missing.is_empty());
-        numbers.extend(page.entries.iter().map(|entry| entry.stamp.number));
+        numbers.extend(page.entries.iter().map(|entry| entry.id.number));
         before = page.next;
         if before.is_none() {
             return numbers;
@@ -94,9 +94,9 @@ async fn entries_of_all_nodes_are_read_in_order_each_once() {
     for limit in [1, 7, 200, 1000] {
         assert_eq!(numbers(&net, &Filter::default(), limit).await, expected);
     }
-    let time = |number| Some(entry(&net, number).stamp.at);
+    let time = |number| Some(entry(&net, number).id.at);
     let some = Filter {
-        by: Some("anna".to_owned()),
+        caller: Some("anna".to_owned()),
         since: time(20),
         until: time(60),
         ..Filter::default()
@@ -161,7 +161,7 @@ async fn only_entries_past_the_retention_are_deleted() {
     let old = Timestamp::from_millis(net.clock.wall().millis() - 1);
     for number in 0..300 {
         let mut entry = entry(&net, number);
-        entry.stamp.at = old;
+        entry.id.at = old;
         net.router(1)
             .append_audit(vec![entry])
             .await
@@ -185,8 +185,8 @@ async fn a_provisional_entry_outlives_its_node_unless_it_is_replaced_or_withdraw
     // Entry 0 is old enough to be shown, and entry 1 belongs to a running request.
     let mut entries = [0, 1, 2, 3].map(|number| entry(&net, number));
     let long_ago = Timestamp::from_millis(net.clock.wall().millis() - 60_000);
-    for one in entries.iter_mut().filter(|one| one.stamp.number != 1) {
-        one.stamp.at = long_ago;
+    for one in entries.iter_mut().filter(|one| one.id.number != 1) {
+        one.id.at = long_ago;
     }
     let mut shards = Vec::new();
     for one in &entries {
@@ -201,7 +201,7 @@ async fn a_provisional_entry_outlives_its_node_unless_it_is_replaced_or_withdraw
         (entries, <[ShardId; 4]>::try_from(shards).expect("four"));
     router.finish_audit(third, replaced).await.expect("durable");
     router
-        .withdraw_audit(fourth, withdrawn.stamp)
+        .withdraw_audit(fourth, withdrawn.id)
         .await
         .expect("durable");
     net.kill(2);
@@ -210,7 +210,7 @@ async fn a_provisional_entry_outlives_its_node_unless_it_is_replaced_or_withdraw
     let shown = page(&net, Filter::default(), None, 10).await.entries;
     let shown: Vec<_> = shown
         .iter()
-        .map(|one| (one.stamp.number, one.status, one.count))
+        .map(|one| (one.id.number, one.status, one.count))
         .collect();
     assert_eq!(shown, [(2, 200, 1), (0, 504, 1)]);
 
@@ -285,7 +285,7 @@ async fn an_erasure_hides_and_then_removes_only_the_earlier_shadow_values_of_its
             .any(|(_, row)| String::from_utf8_lossy(&row).contains("secret"))
     };
 
-    let cutoff = entry(&net, 30_000).stamp.at;
+    let cutoff = entry(&net, 30_000).id.at;
     let position = router
         .record_erasure(&device("oven"), cutoff)
         .await

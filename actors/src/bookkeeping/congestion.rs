@@ -252,7 +252,7 @@ impl State {
 
 impl WindowPermit {
     /// Marks the request as rejected for overload, which signals congestion.
-    pub(crate) const fn refused(&mut self) {
+    pub(crate) const fn mark_refused(&mut self) {
         if let Phase::Running { is_refused, .. } = &mut self.phase {
             *is_refused = true;
         }
@@ -366,7 +366,7 @@ mod tests {
         assert!(poll!(&mut last).is_pending(), "waiters are served in order");
         let next = next.await.expect("its turn");
 
-        second.refused();
+        second.mark_refused();
         drop(second);
         drop(next);
         assert!(last.await.is_some());

@@ -232,7 +232,7 @@ pub(crate) async fn recover(rows: Rows<'_>, index: &DedupIndex, now: Tick) -> Re
         after = Some(last.clone());
 
         for (key, _) in &pairs {
-            let Some(id) = id_of(key) else {
+            let Some(id) = parse_key(key) else {
                 return Err(Refused::Unreadable);
             };
             index.insert(id, now);
@@ -280,7 +280,7 @@ fn key(id: &RequestId) -> Vec<u8> {
     key
 }
 
-fn id_of(key: &[u8]) -> Option<RequestId> {
+fn parse_key(key: &[u8]) -> Option<RequestId> {
     let (numbers, []) = key.as_chunks::<8>() else {
         return None;
     };

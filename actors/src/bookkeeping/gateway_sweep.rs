@@ -160,7 +160,7 @@ impl GatewaySweeps {
     }
 
     /// Confirms a client that just connected.
-    pub(crate) fn connected(&self, incarnation: Incarnation, client: &ClientId) {
+    pub(crate) fn record_connect(&self, incarnation: Incarnation, client: &ClientId) {
         self.track(incarnation);
         if self.has_open.load(Ordering::Acquire) {
             self.confirm(incarnation, client);

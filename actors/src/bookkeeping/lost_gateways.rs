@@ -33,19 +33,22 @@ pub(crate) struct Departures(Mutex<BTreeMap<NodeId, Seen>>);
 
 impl Departures {
     /// Updates the entries from the peer list.
-    pub(crate) fn follow(&self, nodes: &dyn Nodes, now: Tick) {
+    pub(crate) fn update_peers(&self, nodes: &dyn Nodes, now: Tick) {
         let mut peers = self.0.lock();
         for peer in nodes.peers() {
-            let new = Seen {
+            let new_entry = Seen {
                 boot: peer.boot,
                 started_at: now,
                 gone_at: None,
             };
-            let entry = peers.entry(peer.node).or_insert(new);
+            let entry = peers.entry(peer.node).or_insert(new_entry);
 
             if entry.boot != peer.boot {
                 let started_at = entry.gone_at.unwrap_or(now);
-                *entry = Seen { started_at, ..new };
+                *entry = Seen {
+                    started_at,
+                    ..new_entry
+                };
             }
             entry.gone_at = match peer.reachability {
                 Reachability::Gone => entry.gone_at.or(Some(now)),
@@ -59,7 +62,7 @@ impl Departures {
         if incarnation.node == nodes.me() {
             return Tick::default(); // An earlier incarnation of this node ended before this process started.
         }
-        self.follow(nodes, now);
+        self.update_peers(nodes, now);
         match self.0.lock().get(&incarnation.node) {
             Some(peer) if peer.boot.is_some_and(|boot| boot.0 > incarnation.boot) => {
                 peer.started_at
@@ -77,26 +80,29 @@ pub(crate) struct ShardUptime(Mutex<Option<Span>>);
 #[derive(Clone, Copy, Debug)]
 struct Span {
     since: Tick,
-    last: Tick,
+    last_served: Tick,
 }
 
 impl ShardUptime {
     /// Records that the shard is served now.
     pub(crate) fn mark_served(&self, now: Tick) {
         let since = self.since(now);
-        *self.0.lock() = Some(Span { since, last: now });
+        *self.0.lock() = Some(Span {
+            since,
+            last_served: now,
+        });
     }
 
     /// The last time that the shard was seen served.
     #[cfg(test)]
     pub(crate) fn last(&self) -> Option<Tick> {
-        self.0.lock().map(|span| span.last)
+        self.0.lock().map(|span| span.last_served)
     }
 
     /// The start of the current period without an outage, or `now` after an outage.
     pub(crate) fn since(&self, now: Tick) -> Tick {
         let span = *self.0.lock();
-        span.filter(|span| now - span.last < OUTAGE_THRESHOLD)
+        span.filter(|span| now - span.last_served < OUTAGE_THRESHOLD)
             .map_or(now, |span| span.since)
     }
 }
@@ -128,18 +134,18 @@ mod tests {
         let departures = Departures::default();
 
         set_peer(5, Reachability::Connected);
-        departures.follow(&nodes, at(1));
+        departures.update_peers(&nodes, at(1));
         set_peer(5, Reachability::Gone);
-        departures.follow(&nodes, at(10));
+        departures.update_peers(&nodes, at(10));
         assert_eq!(departures.since(incarnation(5), &nodes, at(20)), at(10));
         set_peer(6, Reachability::Connected);
         assert_eq!(departures.since(incarnation(5), &nodes, at(30)), at(10));
 
         // The gateway was only partitioned for a while.
         set_peer(6, Reachability::Gone);
-        departures.follow(&nodes, at(40));
+        departures.update_peers(&nodes, at(40));
         set_peer(6, Reachability::Connected);
-        departures.follow(&nodes, at(50));
+        departures.update_peers(&nodes, at(50));
         set_peer(6, Reachability::Gone);
         assert_eq!(departures.since(incarnation(6), &nodes, at(60)), at(60));
     }

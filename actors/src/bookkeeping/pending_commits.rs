@@ -23,7 +23,7 @@ impl InDoubtDevices {
         InDoubtGuard(self, client)
     }
 
-    pub(crate) fn has(&self, client: &ClientId) -> bool {
+    pub(crate) fn contains(&self, client: &ClientId) -> bool {
         self.0.lock().contains_key(client)
     }
 

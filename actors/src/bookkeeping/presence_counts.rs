@@ -26,7 +26,7 @@ pub(crate) struct PresenceTotals {
 
 impl PresenceTotals {
     /// Moves a client between buckets. `None` means not counted.
-    pub(crate) fn moved(&self, from: Option<CensusBucket>, to: Option<CensusBucket>) {
+    pub(crate) fn record_transition(&self, from: Option<CensusBucket>, to: Option<CensusBucket>) {
         if from == to {
             return;
         }

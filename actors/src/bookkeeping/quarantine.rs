@@ -39,7 +39,7 @@ impl FailureTable {
         message: &str,
         policy: &RestartPolicy,
         now: Tick,
-        wall: Timestamp,
+        wall_time: Timestamp,
     ) -> Directive {
         // Doubling keeps the amortized cost constant when a whole fleet fails at once.
         if self.records.len() > PRUNE_THRESHOLD.max(2 * self.len_after_prune) {
@@ -58,7 +58,7 @@ impl FailureTable {
 
         let directive = record.failures.record_failure(policy, now);
         if directive == Directive::Quarantine {
-            record.quarantined_at = Some(wall);
+            record.quarantined_at = Some(wall_time);
         }
         directive
     }

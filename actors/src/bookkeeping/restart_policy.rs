@@ -44,7 +44,7 @@ pub(crate) struct RecentFailures(VecDeque<Tick>);
 impl RecentFailures {
     /// Records a failure and returns the action to take. Deterministic.
     pub(crate) fn record_failure(&mut self, policy: &RestartPolicy, now: Tick) -> Directive {
-        self.forget(policy, now);
+        self.prune_expired(policy, now);
         self.0.push_back(now);
         if self.0.len() >= policy.failures_max.max(1) {
             return Directive::Quarantine;
@@ -59,7 +59,7 @@ impl RecentFailures {
 
     /// Returns `true` if all failures have left the window.
     pub(crate) fn is_forgotten(&mut self, policy: &RestartPolicy, now: Tick) -> bool {
-        self.forget(policy, now);
+        self.prune_expired(policy, now);
         self.0.is_empty()
     }
 
@@ -68,7 +68,7 @@ impl RecentFailures {
         self.0.len()
     }
 
-    fn forget(&mut self, policy: &RestartPolicy, now: Tick) {
+    fn prune_expired(&mut self, policy: &RestartPolicy, now: Tick) {
         while self
             .0
             .front()

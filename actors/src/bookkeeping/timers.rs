@@ -107,7 +107,7 @@ impl Alarms {
     }
 
     /// Reschedules an undelivered alarm unless a newer one has the same subject.
-    pub(crate) fn set_again(&mut self, device: ClientId, due_at: Tick, alarm: Alarm) {
+    pub(crate) fn set_if_absent(&mut self, device: ClientId, due_at: Tick, alarm: Alarm) {
         if !self
             .pending
             .contains_key(&(device.clone(), alarm.subject()))
@@ -209,9 +209,9 @@ mod tests {
         let device = ClientId::parse("a").expect("id");
         let mut alarms = Alarms::new(at(0));
         alarms.set(device.clone(), at(5), expiry(2));
-        alarms.set_again(device.clone(), at(1), expiry(1));
+        alarms.set_if_absent(device.clone(), at(1), expiry(1));
         assert_eq!(alarms.take_due(at(10), 10), [(device.clone(), expiry(2))]);
-        alarms.set_again(device.clone(), at(11), expiry(1));
+        alarms.set_if_absent(device.clone(), at(11), expiry(1));
         assert_eq!(alarms.take_due(at(12), 10), [(device, expiry(1))]);
     }
 }

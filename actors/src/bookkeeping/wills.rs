@@ -95,7 +95,7 @@ impl Wills {
     }
 
     /// Forgets a will whose completion is committed.
-    pub(crate) fn confirmed(&self, id: &WillId) {
+    pub(crate) fn mark_confirmed(&self, id: &WillId) {
         self.0.lock().published.remove(id);
     }
 
@@ -142,7 +142,7 @@ impl Publication {
 impl Drop for Publication {
     fn drop(&mut self) {
         if !*self.sender.borrow() {
-            self.wills.confirmed(&self.id);
+            self.wills.mark_confirmed(&self.id);
         }
     }
 }

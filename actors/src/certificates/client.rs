@@ -21,7 +21,7 @@ use super::{
 use crate::{
     model::{CertificateError, CertificatePage, Refused},
     router::FleetRouter,
-    rpc::client::items_of,
+    rpc::client::items_for_shards,
 };
 
 impl FleetRouter {
@@ -55,7 +55,7 @@ impl FleetRouter {
 
         let request = PutCertificate {
             certificate,
-            expect: precondition,
+            precondition,
         };
         let stored = self.0.call(request).await??;
         Box::pin(self.sites()?.certificate_changed(&stored, has_linked_sites)).await?;
@@ -70,7 +70,7 @@ impl FleetRouter {
     ) -> Result<Option<Certificate>, CertificateError> {
         let request = DeleteCertificate {
             id: *id,
-            expect: precondition,
+            precondition,
         };
         let deleted = self.0.call(request).await?;
         Ok(deleted?)
@@ -146,7 +146,7 @@ impl FleetRouter {
     pub async fn certificates_by_age(
         &self,
         filter: Filter,
-        order: AgePageRequest,
+        page_request: AgePageRequest,
     ) -> Result<Vec<Certificate>, Refused> {
         let mut page = Vec::new();
         if !self.has_certificates() {
@@ -156,10 +156,10 @@ impl FleetRouter {
         let request = |shards| ListCertificatesByAge {
             shards,
             filter: filter.clone(),
-            order,
+            page_request,
         };
         for part in self.0.scatter(request).await? {
-            order.merge(&mut page, part.certificates);
+            page_request.merge(&mut page, part.certificates);
         }
         Ok(page)
     }
@@ -194,10 +194,10 @@ impl FleetRouter {
         uses: &[(CertificateId, Timestamp)],
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
         let uses = uses.iter();
-        let uses = uses.map(|(id, at)| (self.0.fleet.shard_of(id).id, (*id, *at)));
+        let uses = uses.map(|(id, at)| (self.0.fleet.certificate_shard(id).id, (*id, *at)));
         let uses: Vec<_> = uses.collect();
         let request = |shards: Vec<_>| RecordCertificateUses {
-            uses: items_of(&uses, &shards),
+            uses: items_for_shards(&uses, &shards),
         };
         Ok(self.0.scatter(request).await?.concat())
     }

@@ -20,7 +20,7 @@ use crate::{
     metrics::CERTIFICATES_EXPIRING,
     model::{CertificateError, Refused},
     router::FleetRouter,
-    rpc::client::items_of,
+    rpc::client::items_for_shards,
     shard::Shard,
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
@@ -137,7 +137,7 @@ impl FleetRouter {
         }
 
         let request = |shards: Vec<_>| UnassignCertificates {
-            pairs: items_of(&assignments, &shards),
+            assignments: items_for_shards(&assignments, &shards),
         };
         self.0.scatter(request).await?;
 
@@ -175,7 +175,7 @@ impl FleetRouter {
         let now = common.clock.shared();
         let mut warned = Vec::new();
         for certificate in rows {
-            let (Some(window), Some(device)) = (certificate.warning(now), &certificate.device)
+            let (Some(window), Some(device)) = (certificate.due_warning(now), &certificate.device)
             else {
                 continue;
             };

@@ -46,12 +46,12 @@ const SHARE_MARGIN: usize = 32;
 
 impl LocalFleet {
     /// The shard that stores a certificate's row.
-    pub(crate) fn shard_of(&self, id: &CertificateId) -> &Arc<Shard> {
+    pub(crate) fn certificate_shard(&self, id: &CertificateId) -> &Arc<Shard> {
         self.shard_of_key(&id.to_string())
     }
 
     pub(super) fn certificate(&self, id: &CertificateId) -> Result<Option<Certificate>, Refused> {
-        let shard = self.shard_of(id);
+        let shard = self.certificate_shard(id);
         let term = shard.owned_term()?;
         let certificate = read(shard, id)?;
         if shard.owned_term()? != term {
@@ -65,7 +65,7 @@ impl LocalFleet {
         requested: Certificate,
         precondition: CertificatePrecondition,
     ) -> Result<Result<Certificate, CertificateConflict>, Refused> {
-        let shard = self.shard_of(&requested.id);
+        let shard = self.certificate_shard(&requested.id);
         let mut writer = shard.certificates.lock(shard).await?;
         let current = read(shard, &requested.id)?;
 
@@ -79,7 +79,7 @@ impl LocalFleet {
             Err(conflict) => return Ok(Err(conflict)),
         };
 
-        let row = row(&certificate)?;
+        let row = certificate_write(&certificate)?;
         writer.commit(vec![row]).await?;
         if current.is_some_and(|current| !current.grants_same_access(&certificate)) {
             self.access_changes()
@@ -93,7 +93,7 @@ impl LocalFleet {
         &self,
         uses: Vec<(CertificateId, Timestamp)>,
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
-        let by_shard = by_shard(uses, |(id, _)| self.shard_of(id).id);
+        let by_shard = by_shard(uses, |(id, _)| self.certificate_shard(id).id);
         let updates = by_shard
             .into_values()
             .map(|uses| self.record_uses_in_shard(uses));
@@ -108,7 +108,7 @@ impl LocalFleet {
             return Ok(Vec::new());
         };
 
-        let shard = self.shard_of(first);
+        let shard = self.certificate_shard(first);
         let mut writer = shard.certificates.lock(shard).await?;
 
         let mut rows = Vec::new();
@@ -119,7 +119,7 @@ impl LocalFleet {
             };
             replaced.extend(stored.replaces.map(|old| (id, old)));
             if let Some(updated) = stored.with_last_used(used_at) {
-                rows.push(row(&updated)?);
+                rows.push(certificate_write(&updated)?);
             }
         }
 
@@ -132,7 +132,7 @@ impl LocalFleet {
         id: &CertificateId,
         precondition: CertificatePrecondition,
     ) -> Result<Result<Option<Certificate>, CertificateConflict>, Refused> {
-        let shard = self.shard_of(id);
+        let shard = self.certificate_shard(id);
         let mut writer = shard.certificates.lock(shard).await?;
         let Some(current) = read(shard, id)? else {
             writer.ensure_term()?;
@@ -155,14 +155,14 @@ impl LocalFleet {
         Ok(Ok(Some(current)))
     }
 
-    pub(super) async fn assign(
+    pub(super) async fn assign_certificate(
         &self,
         device: &DeviceId,
         id: &CertificateId,
     ) -> Result<(), Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
-        let key = key_of(&client, id);
+        let key = assignment_key(&client, id);
 
         let mut writer = shard.certificates.lock(shard).await?;
         if shard.rows().get(Table::CertificateOf, &key)?.is_some() {
@@ -173,13 +173,13 @@ impl LocalFleet {
         writer.commit(vec![row]).await
     }
 
-    pub(super) async fn unassign(
+    pub(super) async fn unassign_certificates(
         &self,
-        pairs: Vec<(DeviceId, CertificateId)>,
+        assignments: Vec<(DeviceId, CertificateId)>,
     ) -> Result<(), Refused> {
-        let keys = pairs.into_iter().map(|(device, id)| {
+        let keys = assignments.into_iter().map(|(device, id)| {
             let client = ClientId::from(device);
-            (self.shard(&client).id, key_of(&client, &id))
+            (self.shard(&client).id, assignment_key(&client, &id))
         });
 
         for (shard, keys) in by_shard(keys, |(shard, _)| *shard) {
@@ -197,10 +197,13 @@ impl LocalFleet {
         Ok(())
     }
 
-    pub(super) fn certificates_of(&self, device: &DeviceId) -> Result<Vec<CertificateId>, Refused> {
+    pub(super) fn device_certificate_ids(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Vec<CertificateId>, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
-        let prefix = records::prefix(&client);
+        let prefix = records::client_prefix(&client);
         let term = shard.term()?;
         let rows = shard.rows();
         let pairs = rows.scan(Table::CertificateOf, &prefix, None, PER_DEVICE_MAX)?;
@@ -242,7 +245,7 @@ pub(super) async fn record_warnings(
     for (id, window) in warned {
         if let Some(mut certificate) = read(shard, id)? {
             certificate.warned = Some(*window);
-            rows.push(row(&certificate)?);
+            rows.push(certificate_write(&certificate)?);
         }
     }
     writer.commit(rows).await
@@ -259,13 +262,13 @@ fn by_shard<T>(
     groups
 }
 
-fn key_of(client: &ClientId, id: &CertificateId) -> Vec<u8> {
-    let mut key = records::prefix(client);
+fn assignment_key(client: &ClientId, id: &CertificateId) -> Vec<u8> {
+    let mut key = records::client_prefix(client);
     key.extend_from_slice(id.as_bytes());
     key
 }
 
-fn row(certificate: &Certificate) -> Result<Write, Refused> {
+fn certificate_write(certificate: &Certificate) -> Result<Write, Refused> {
     let value = codec::encode(FORMAT, certificate).map_err(|_large| Refused::TooLarge)?;
     let key = *certificate.id.as_bytes();
     Ok(Write::put(Table::Certificate, key, value))
@@ -304,15 +307,15 @@ pub(super) fn page(
 ) -> Result<CertificatePage, Refused> {
     let limit = limit.clamp(1, CERTIFICATES_MAX);
     let scan_limit = SCAN_MAX / shards.len().max(1);
-    let share = (2 * limit / shards.len().max(1) + SHARE_MARGIN).min(limit + 1);
+    let shard_limit = (2 * limit / shards.len().max(1) + SHARE_MARGIN).min(limit + 1);
     let mut page = CertificatePage::default();
 
     for shard in shards {
         let mut after = after;
         let mut scanned = 0;
         let mut match_count = 0;
-        while match_count < share && scanned < scan_limit.max(1) {
-            let count = if scanned == 0 { share } else { ROWS };
+        while match_count < shard_limit && scanned < scan_limit.max(1) {
+            let count = if scanned == 0 { shard_limit } else { ROWS };
             let rows = scan_after(shard, after.as_ref(), count)?;
             let is_last = rows.len() < count;
             scanned += rows.len();
@@ -373,11 +376,11 @@ pub(super) fn count_by_expiry(
 pub(super) fn by_age(
     shards: &[Arc<Shard>],
     filter: &Filter,
-    order: AgePageRequest,
+    page_request: AgePageRequest,
 ) -> Result<CertificatePage, Refused> {
     let mut page = CertificatePage::default();
     scan(shards, filter, |batch| {
-        order.merge(&mut page.certificates, batch);
+        page_request.merge(&mut page.certificates, batch);
     })?;
     Ok(page)
 }

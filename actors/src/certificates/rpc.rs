@@ -82,7 +82,7 @@ impl Rpc for GetCertificate {
 pub struct PutCertificate {
     pub certificate: Certificate,
     /// Precondition on the stored record.
-    pub expect: CertificatePrecondition,
+    pub precondition: CertificatePrecondition,
 }
 
 impl Rpc for PutCertificate {
@@ -97,7 +97,9 @@ impl Rpc for PutCertificate {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.store_certificate(self.certificate, self.expect).await
+        fleet
+            .store_certificate(self.certificate, self.precondition)
+            .await
     }
 }
 
@@ -106,7 +108,7 @@ impl Rpc for PutCertificate {
 pub struct DeleteCertificate {
     pub id: CertificateId,
     /// Precondition on the stored record.
-    pub expect: CertificatePrecondition,
+    pub precondition: CertificatePrecondition,
 }
 
 impl Rpc for DeleteCertificate {
@@ -121,7 +123,7 @@ impl Rpc for DeleteCertificate {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.delete_certificate(&self.id, self.expect).await
+        fleet.delete_certificate(&self.id, self.precondition).await
     }
 }
 
@@ -165,7 +167,7 @@ impl Rpc for AssignCertificate {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.assign(&self.device, &self.id).await?;
+        fleet.assign_certificate(&self.device, &self.id).await?;
         let sites = &fleet.shard_of_key(self.device.as_str()).sites;
         Ok(Assignment {
             has_linked_sites: !sites.is_empty(),
@@ -187,7 +189,7 @@ impl Rpc for ListDeviceCertificates {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.certificates_of(&self.device)
+        fleet.device_certificate_ids(&self.device)
     }
 }
 
@@ -246,14 +248,14 @@ impl Rpc for RecordCertificateUses {
 /// Removes assignments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnassignCertificates {
-    pub pairs: Vec<(DeviceId, CertificateId)>,
+    pub assignments: Vec<(DeviceId, CertificateId)>,
 }
 
 impl Rpc for UnassignCertificates {
     type Reply = ();
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.unassign(self.pairs).await
+        fleet.unassign_certificates(self.assignments).await
     }
 }
 
@@ -262,14 +264,15 @@ impl Rpc for UnassignCertificates {
 pub struct ListCertificatesByAge {
     pub shards: Vec<ShardId>,
     pub filter: Filter,
-    pub order: AgePageRequest,
+    pub page_request: AgePageRequest,
 }
 
 impl Rpc for ListCertificatesByAge {
     type Reply = CertificatePage;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let read = move |shards: &[Arc<Shard>]| owner::by_age(shards, &self.filter, self.order);
+        let read =
+            move |shards: &[Arc<Shard>]| owner::by_age(shards, &self.filter, self.page_request);
         fleet.read_all(&self.shards, read).await
     }
 }

@@ -90,7 +90,7 @@ async fn certificates_of_all_owners_are_found_by_id_by_device_and_in_pages() {
         ),
         (
             Filter {
-                ends_before: Some(certificate(7).not_after),
+                expires_before: Some(certificate(7).not_after),
                 ..Filter::default()
             },
             7,
@@ -472,11 +472,11 @@ fn certificate_rpc_encoding_is_stable() {
         CertificateRequest::Get(GetCertificate { id }),
         CertificateRequest::Put(PutCertificate {
             certificate: certificate.clone(),
-            expect: CertificatePrecondition::Revision(3),
+            precondition: CertificatePrecondition::Revision(3),
         }),
         CertificateRequest::Delete(DeleteCertificate {
             id,
-            expect: CertificatePrecondition::Anything,
+            precondition: CertificatePrecondition::Anything,
         }),
         CertificateRequest::Assign(AssignCertificate {
             device: device(1),
@@ -492,14 +492,14 @@ fn certificate_rpc_encoding_is_stable() {
         CertificateRequest::ListByAge(ListCertificatesByAge {
             shards: shards.clone(),
             filter: filter.clone(),
-            order,
+            page_request: order,
         }),
         CertificateRequest::CountExpiries(CountExpiries { shards, filter }),
         CertificateRequest::RecordUses(RecordCertificateUses {
             uses: vec![(id, Timestamp::from_millis(9))],
         }),
         CertificateRequest::Unassign(UnassignCertificates {
-            pairs: vec![(device(1), id)],
+            assignments: vec![(device(1), id)],
         }),
     ];
 

@@ -54,7 +54,7 @@ pub enum FeedError {
 }
 
 impl FeedError {
-    fn of_shard(shard: ShardId, error: ShardError) -> Self {
+    fn from_shard_error(shard: ShardId, error: ShardError) -> Self {
         if matches!(error, ShardError::Expired | ShardError::Foreign) {
             counter!(REJECTED_CURSORS).increment(1);
         }
@@ -107,7 +107,7 @@ impl ChangeLog {
         for (shard, position) in positions {
             cursor.set(
                 shard,
-                position.map_err(|error| FeedError::of_shard(shard, error))?,
+                position.map_err(|error| FeedError::from_shard_error(shard, error))?,
             );
         }
         Ok(cursor)
@@ -145,7 +145,7 @@ impl ChangeLog {
                 Err(ShardError::Refused(_)) if page.unavailable.len() + 1 < cursor.shards() => {
                     page.unavailable.push(shard);
                 },
-                Err(error) => return Err(FeedError::of_shard(shard, error)),
+                Err(error) => return Err(FeedError::from_shard_error(shard, error)),
             }
         }
 
@@ -193,7 +193,7 @@ impl ChangeLog {
         request: impl Fn(Vec<ShardId>) -> R + Sync,
     ) -> ByShard<T> {
         let mut ownerless = Vec::new();
-        let owners = self.0.0.by_owner(&shards, &mut ownerless);
+        let owners = self.0.0.group_by_owner(&shards, &mut ownerless);
         let mut calls = vec![self.gather_group(ownerless, &request)];
         for group in owners.into_values() {
             calls.push(self.gather_group(group, &request));

@@ -75,7 +75,7 @@ pub(crate) fn delete(client: &ClientId, kind: &ShadowKind) -> Write {
 
 /// Returns `None` if the device has no history, which includes a cluster with an older release.
 pub(crate) fn delete_all(rows: Rows<'_>, client: &ClientId) -> Result<Option<Write>, Refused> {
-    let prefix = records::prefix(client);
+    let prefix = records::client_prefix(client);
     let first = rows.scan(Table::ShadowHistory, &prefix, None, 1)?;
     Ok((!first.is_empty()).then(|| Write::delete_prefix(Table::ShadowHistory, prefix)))
 }

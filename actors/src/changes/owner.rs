@@ -91,7 +91,7 @@ impl PageReader<'_> {
             from
         };
 
-        if !tail.is_on(&shard) {
+        if !tail.is_enabled(&shard) {
             return Err(ShardError::Off);
         }
         drop(tail);
@@ -122,7 +122,7 @@ impl PageReader<'_> {
             }
 
             let device = load_for_scope(&shard, self.scope, &record.client)?;
-            if let Some(record) = self.scope.view(record, device.as_ref()) {
+            if let Some(record) = self.scope.visible_record(record, device.as_ref()) {
                 let id = RecordId { log, offset };
                 page.entries.push(Entry { id, record });
                 self.entries_left -= 1;

@@ -129,7 +129,7 @@ impl Tail {
     }
 
     /// A stored identity proves that all nodes run 0.4, even if this node's map is behind.
-    pub(super) fn is_on(&self, shard: &Shard) -> bool {
+    pub(super) fn is_enabled(&self, shard: &Shard) -> bool {
         shard.common.config.changes.is_enabled
             && (self.stored_identity.is_some() || shard.common.oldest_release() >= Release::V0_4)
     }
@@ -176,7 +176,7 @@ impl Shard {
     }
 
     pub(crate) fn logs_changes(&self, term: Term) -> Result<bool, Refused> {
-        Ok(self.tail(term)?.is_on(self))
+        Ok(self.tail(term)?.is_enabled(self))
     }
 
     /// Whether the log had begun when a client's change was decided.
@@ -187,8 +187,8 @@ impl Shard {
         at: Timestamp,
     ) -> Result<bool, Refused> {
         let tail = self.tail(term)?;
-        if tail.trimmed > 0 || !tail.is_on(self) {
-            return Ok(tail.is_on(self));
+        if tail.trimmed > 0 || !tail.is_enabled(self) {
+            return Ok(tail.is_enabled(self));
         }
         drop(tail);
 

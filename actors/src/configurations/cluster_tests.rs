@@ -25,7 +25,7 @@ async fn a_new_owner_resumes_the_distribution() {
     let tasks = [1, 2].map(|node| spawn_configuration_task(&net.router(node)));
     for node in [1, 2] {
         let resources = resources.clone();
-        net.router(node).local().adopt_configurations(|| resources);
+        net.router(node).local().reload_configurations(|| resources);
     }
     // Move shards just after the distribution has started.
     for shard in [0, 2] {
@@ -61,7 +61,7 @@ async fn a_new_owner_resumes_the_distribution() {
         .configuration_progress()
         .await
         .expect("counted")
-        .waiting
+        .pending
         < 40
     {
         assert!(tokio::time::Instant::now() < until, "some are not counted");

@@ -55,8 +55,8 @@ type DesiredCache = BTreeMap<CacheKey, Result<Option<Arc<EffectiveConfig>>, Effe
 
 impl LocalFleet {
     /// Replaces the configurations to distribute with those that `read` returns.
-    pub fn adopt_configurations(&self, read: impl FnOnce() -> Resources) {
-        self.common.configurations.follow(read);
+    pub fn reload_configurations(&self, read_resources: impl FnOnce() -> Resources) {
+        self.common.configurations.update_plan(read_resources);
     }
 
     /// Returns the current assignment of configurations to devices.
@@ -79,7 +79,7 @@ impl LocalFleet {
     }
 
     /// Returns the configuration progress of the given local shards.
-    pub(super) fn configuration_progress_of(
+    pub(super) fn shard_configuration_progress(
         &self,
         shards: &[ShardId],
     ) -> Result<ConfigurationProgress, Refused> {
@@ -93,11 +93,11 @@ impl LocalFleet {
         stuck_max: usize,
     ) -> Result<ConfigurationProgress, Refused> {
         let mut total = ConfigurationProgress::default();
-        for shard in self.owned(shards)? {
-            let round = self.common.configurations.round(shard.term()?);
+        for shard in self.require_owned_shards(shards)? {
+            let round = self.common.configurations.scan_round(shard.term()?);
             let mut progress = shard.config_tally.progress(round);
 
-            if progress.misfits + progress.left_alone > 0 && total.stuck.len() < stuck_max {
+            if progress.incompatible + progress.unmanaged > 0 && total.stuck.len() < stuck_max {
                 let table = shard.table.read();
                 let stuck = table.after(None).filter(|slot| {
                     matches!(
@@ -124,10 +124,10 @@ impl LocalFleet {
         }
 
         for (state, devices) in [
-            ("following", total.following),
-            ("waiting", total.waiting),
-            ("left_alone", total.left_alone),
-            ("misfit", total.misfits),
+            ("following", total.in_sync),
+            ("waiting", total.pending),
+            ("left_alone", total.unmanaged),
+            ("misfit", total.incompatible),
         ] {
             let devices = u32::try_from(devices).unwrap_or(u32::MAX);
             gauge!(CONFIGURATIONS, "state" => state).set(f64::from(devices));
@@ -161,7 +161,7 @@ impl Distributor {
         let fleet = self.fleet.clone();
         let configurations = &fleet.common.configurations;
         let Ok(term) = shard.term() else { return };
-        let round = configurations.round(term);
+        let round = configurations.scan_round(term);
 
         if shard.config_tally.last_scan() == Some(round) {
             return;
@@ -274,7 +274,7 @@ impl Distributor {
         let link = shard.sites.linked_site(record.attributes.site.as_deref());
         if link
             .as_ref()
-            .is_some_and(|link| link.end == SyncSide::Cloud)
+            .is_some_and(|link| link.side == SyncSide::Cloud)
         {
             // The edge site configures this device. Two writers would overwrite each other while
             // their catalogs differ.
@@ -356,7 +356,7 @@ impl Distributor {
         let key = (
             attributes.device_type.clone(),
             attributes.site.clone(),
-            attributes.derived.issued.clone(),
+            attributes.derived.issued_hashes.clone(),
         );
         cache.entry(key).or_insert_with(resolve).clone()
     }

@@ -20,6 +20,6 @@ impl Rpc for GetConfigurationProgress {
     type Reply = ConfigurationProgress;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.configuration_progress_of(&self.shards)
+        fleet.shard_configuration_progress(&self.shards)
     }
 }

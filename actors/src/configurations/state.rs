@@ -51,9 +51,9 @@ impl Configurations {
 
     /// Updates the plan from `read`. Calls are serialized, so an older plan never overwrites a
     /// newer one.
-    pub(crate) fn follow(&self, read: impl FnOnce() -> Resources) {
+    pub(crate) fn update_plan(&self, read_resources: impl FnOnce() -> Resources) {
         let _guard = self.update_lock.lock();
-        if let Some(next) = self.plan().updated(&read()) {
+        if let Some(next) = self.plan().updated(&read_resources()) {
             *self.plan.lock() = Arc::new(next);
             self.wakeup.notify_one();
         }
@@ -66,13 +66,13 @@ impl Configurations {
     }
 
     /// The scan round that this term requires.
-    pub(crate) fn round(&self, term: Term) -> ScanRound {
+    pub(crate) fn scan_round(&self, term: Term) -> ScanRound {
         let rescans = self.rescans.load(Ordering::Acquire);
         (term, self.plan().generation(), rescans)
     }
 
     /// Marks a device dirty after a change to its record or shadow, and wakes the reconciler.
-    pub(crate) fn changed(&self, device: &ClientId) {
+    pub(crate) fn on_device_changed(&self, device: &ClientId) {
         if !self.plan().is_empty() {
             self.mark_dirty(device);
             self.wakeup.notify_one();
@@ -180,11 +180,11 @@ impl Tally {
         };
 
         ConfigurationProgress {
-            following: count(SyncState::InSync),
-            waiting: count(SyncState::Pending),
-            left_alone: count(SyncState::Unmanaged),
-            misfits: count(SyncState::Incompatible),
-            shards_to_look_through: u32::from(self.last_scan() != Some(round)),
+            in_sync: count(SyncState::InSync),
+            pending: count(SyncState::Pending),
+            unmanaged: count(SyncState::Unmanaged),
+            incompatible: count(SyncState::Incompatible),
+            unscanned_shards: u32::from(self.last_scan() != Some(round)),
             stuck: Vec::new(),
         }
     }

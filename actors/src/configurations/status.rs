@@ -31,12 +31,12 @@ fn read(shadow: &Shadow) -> Configuration {
         let delta = shadow.document().and_then(Document::delta);
         return Configuration {
             version: None,
-            is_waiting: delta.is_some(),
+            has_pending_change: delta.is_some(),
         };
     };
 
     Configuration {
         version: Some(label.to_string()),
-        is_waiting: config_shadow.reported_label() != Some(label),
+        has_pending_change: config_shadow.reported_label() != Some(label),
     }
 }

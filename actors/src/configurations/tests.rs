@@ -37,7 +37,7 @@ pub(super) fn spawn_configuration_task(router: &FleetRouter) -> TaskHandle {
 impl Fixture {
     fn set_configurations(&self, revision: u64, specs: &[(&str, &str)]) {
         let resources = configurations(revision, specs);
-        self.router.local().adopt_configurations(|| resources);
+        self.router.local().reload_configurations(|| resources);
     }
 
     async fn create_device(&self, id: &str, patch: &'static str) {
@@ -102,15 +102,15 @@ async fn matching_devices_are_configured_and_pending_until_they_confirm() {
     })
     .await;
     let waiting = ConfigurationProgress {
-        waiting: 2,
+        pending: 2,
         ..ConfigurationProgress::default()
     };
     world.wait_for_progress(waiting.clone()).await;
     assert_eq!(world.view("before").record.config_version, 0);
     world.report_version("before", "v1.0").await;
     let half = ConfigurationProgress {
-        following: 1,
-        waiting: 1,
+        in_sync: 1,
+        pending: 1,
         ..ConfigurationProgress::default()
     };
     world.wait_for_progress(half).await;
@@ -203,7 +203,7 @@ async fn a_foreign_shadow_is_reported_and_not_overwritten() {
     let task = spawn_configuration_task(&world.router);
     world.set_configurations(1, &[("cameras", CAMERAS)]);
     let alone = ConfigurationProgress {
-        left_alone: 1,
+        unmanaged: 1,
         stuck: vec![device("a")],
         ..ConfigurationProgress::default()
     };
@@ -295,8 +295,8 @@ async fn a_new_owner_resends_unconfirmed_configurations_to_devices_with_a_sessio
     .await;
     world
         .wait_for_progress(ConfigurationProgress {
-            following: 1,
-            waiting: 2,
+            in_sync: 1,
+            pending: 2,
             ..ConfigurationProgress::default()
         })
         .await;
@@ -322,7 +322,7 @@ async fn a_corrected_contract_resumes_the_delivery() {
         let schema = serde_json::json!({"properties": properties, "additionalProperties": false});
         let spec = serde_json::json!({"shadows": {"config": {"desired": schema}}}).to_string();
         let types = configurations(maximum, &[("camera", &spec)]);
-        world.router.local().adopt_contracts(|| types.clone());
+        world.router.local().reload_contracts(|| types.clone());
     };
     limit_interval(10);
     world.create_device("a", r#"{"type":"camera"}"#).await;
@@ -353,6 +353,6 @@ async fn a_contract_does_not_block_the_return_to_an_earlier_configuration() {
     ] {
         world.set_configurations(revision, &[("cameras", spec)]);
         eventually(label, || world.label("a").as_deref() == Some(label)).await;
-        world.router.local().adopt_contracts(|| types.clone());
+        world.router.local().reload_contracts(|| types.clone());
     }
 }

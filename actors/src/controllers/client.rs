@@ -20,7 +20,7 @@ use super::rpc::{ReadRecords, ScanGroups, WriteRecords};
 use crate::{
     model::{EditError, Refused},
     router::{FleetRouter, Inner},
-    rpc::{client::items_of, route::FailoverWait},
+    rpc::{client::items_for_shards, route::FailoverWait},
 };
 
 /// Keys per request. A group is at most a few kilobytes, a template a few dozen.
@@ -75,7 +75,7 @@ impl ControllerStore {
     }
 
     /// Compare-and-swap of one record. Returns `false` on a conflict.
-    pub async fn swap(&self, change: Change) -> Result<bool, Refused> {
+    pub async fn compare_and_swap(&self, change: Change) -> Result<bool, Refused> {
         self.write(vec![change]).await
     }
 
@@ -189,14 +189,14 @@ impl ControllerStore {
             let shard = self.0.0.fleet.shard_of_key(&change.key.text()).id;
             by_shard.entry(shard).or_default().push(change);
         }
-        let write = |(shard, changes)| self.write_to(shard, changes);
+        let write = |(shard, changes)| self.write_to_shard(shard, changes);
         let results = stream::iter(by_shard)
             .map(write)
             .buffer_unordered(EDIT_CONCURRENCY);
         Ok(!results.try_collect::<Vec<_>>().await?.contains(&false))
     }
 
-    async fn write_to(&self, shard: ShardId, changes: Vec<Change>) -> Result<bool, Refused> {
+    async fn write_to_shard(&self, shard: ShardId, changes: Vec<Change>) -> Result<bool, Refused> {
         for batch in changes.chunks(WRITE_MAX) {
             let request = WriteRecords {
                 shard,
@@ -302,7 +302,7 @@ impl Inner {
             let mut shards: Vec<_> = batch.iter().map(|(shard, _)| *shard).collect();
             shards.dedup();
             let request = |shards: Vec<ShardId>| {
-                let keys = items_of(batch, &shards);
+                let keys = items_for_shards(batch, &shards);
                 ReadRecords { shards, keys }
             };
             for records in self.gather_from(shards, request).await?.0 {

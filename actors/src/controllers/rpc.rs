@@ -124,7 +124,7 @@ mod tests {
         let mac = Mac::parse("010203040506").unwrap();
         let issued = IssuedCertificate {
             certificate: "c".to_owned(),
-            sealed_key: "k".to_owned(),
+            encrypted_key: "k".to_owned(),
             issuer: vec![9],
         };
         let records = vec![

@@ -50,7 +50,7 @@ pub(crate) fn record(
             let is_flapping = next.is_flapping(now, &common.config.rules.flapping);
             index_record(shard, slot, next, is_flapping);
 
-            if next.has_other_presence(before) {
+            if next.presence_differs_from(before) {
                 let kind = FleetEventKind::Presence {
                     presence: next.presence.as_str(),
                     reason: next.reason.as_str(),
@@ -67,7 +67,7 @@ pub(crate) fn record(
             }
 
             if is_new_or_edited(before, next) {
-                common.configurations.changed(slot.id());
+                common.configurations.on_device_changed(slot.id());
             }
             track_new_session(shard, slot, before, next);
             let activity = activity(before, next);
@@ -115,7 +115,7 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
     shard
         .common
         .presence_totals
-        .moved(before, slot.census_bucket());
+        .record_transition(before, slot.census_bucket());
     shard.common.relays.set(slot.id(), record.relay_watch());
 
     let timeout = shard.common.config.rules.heartbeat_timeout(record);
@@ -125,7 +125,7 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
             .profiles
             .load()
             .heartbeat_timeout(&record.attributes)
-            .filter(|_| record.attributes.relayed.is_none())
+            .filter(|_| record.attributes.relay_state.is_none())
     };
     let timeout = timeout.map(|default_timeout| profile_timeout().unwrap_or(default_timeout));
     if slot.set_heartbeat_timeout(timeout)
@@ -177,7 +177,7 @@ fn track_new_session(
     if next.is_connected() && before.is_none_or(|before| before.epoch != next.epoch) {
         shard.common.meters.sessions_opened.increment(1);
         if let Some(incarnation) = Incarnation::from_record(next) {
-            shard.sweeps.connected(incarnation, slot.id());
+            shard.sweeps.record_connect(incarnation, slot.id());
         }
     }
 }
@@ -201,7 +201,7 @@ pub(crate) fn shadow(
         .configuration
         .is_config_shadow(kind)
     {
-        shard.common.configurations.changed(slot.id());
+        shard.common.configurations.on_device_changed(slot.id());
     }
     shard
         .executions
@@ -235,7 +235,7 @@ pub(crate) fn apply_effect(shard: &Shard, slot: &Arc<Slot>, effect: &Effect) {
         },
         Effect::Schedule {
             after: delay,
-            what: timer,
+            timer,
         } => shard.set_alarm(slot.id(), delay, Alarm::Timer(timer)),
         Effect::Persist(_) | Effect::Reply(_) | Effect::Publish(_) | Effect::PublishWill { .. } => {
         },

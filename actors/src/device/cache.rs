@@ -43,7 +43,7 @@ impl DeviceCache {
     }
 
     /// Clears the cache if the term has changed.
-    pub(super) fn enter(&mut self, term: Term) {
+    pub(super) fn enter_term(&mut self, term: Term) {
         if self.term != Some(term) && !Bug::StaleCache.is_planted() {
             *self = Self {
                 term: Some(term),
@@ -85,7 +85,7 @@ impl DeviceCache {
 
         let shadow = shard.rows().shadow(slot.id(), kind)?;
         if shadow.exists() {
-            self.keep_shadow(
+            self.cache_shadow(
                 kind.clone(),
                 shadow.clone(),
                 shard.common.config.cached_shadows_max,
@@ -94,7 +94,7 @@ impl DeviceCache {
         Ok(shadow)
     }
 
-    pub(super) fn keep_shadow(&mut self, kind: ShadowKind, shadow: Shadow, limit: usize) {
+    pub(super) fn cache_shadow(&mut self, kind: ShadowKind, shadow: Shadow, limit: usize) {
         if self.shadows.len() >= limit.max(1) && !self.shadows.contains_key(&kind) {
             self.shadows.pop_first();
         }

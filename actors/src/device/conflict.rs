@@ -50,7 +50,7 @@ impl CommandContext<'_> {
 }
 
 fn is_conflict(effect: &Effect) -> bool {
-    matches!(effect, Effect::Reply(Reply::Shadow(shadow::Reply::Rejected(why))) if why.error.code == 409)
+    matches!(effect, Effect::Reply(Reply::Shadow(shadow::Reply::Rejected(rejection))) if rejection.error.code == 409)
 }
 
 fn may_be_ahead(dedup: &DedupInfo, limits: &JsonLimits) -> Option<bool> {

@@ -63,8 +63,8 @@ pub(crate) async fn decide(
         received: None,
     };
 
-    cache.enter(command_context.term);
-    let outcome = command_context.work(work, call, cache).await;
+    cache.enter_term(command_context.term);
+    let outcome = command_context.execute(work, call, cache).await;
     if outcome.is_err() || !shard.is_recovered(command_context.term) {
         // After any error, drop the cache and reload the stored state next time. A recovery that fails
         // is repeated in the same term, and may then change the record.
@@ -116,11 +116,16 @@ pub(super) struct CommandContext<'a> {
 
 impl CommandContext<'_> {
     /// Boxes the rare branches, because every connect allocates and copies this future.
-    async fn work(&self, work: Work, call: Option<Call>, cache: &mut DeviceCache) -> CommandResult {
+    async fn execute(
+        &self,
+        work: Work,
+        call: Option<Call>,
+        cache: &mut DeviceCache,
+    ) -> CommandResult {
         self.ensure_loaded(cache).await?;
         if let Some(call) = call
             && !Bug::NoDeduplication.is_planted()
-            && let Some(outcome) = self.applied_before(&call)?
+            && let Some(outcome) = self.previous_outcome(&call)?
         {
             return Box::pin(self.replay_response(&call.id, outcome, work, cache)).await;
         }
@@ -154,7 +159,8 @@ impl CommandContext<'_> {
             Work::Review(gateway) => {
                 let client = self.slot.id();
                 let record = cache.record();
-                match stale_connection::review(self.shard, client, record, gateway).await? {
+                match stale_connection::recheck_session(self.shard, client, record, gateway).await?
+                {
                     Some(input) => input,
                     None => return Ok(None),
                 }
@@ -220,7 +226,7 @@ impl CommandContext<'_> {
     async fn ensure_loaded(&self, cache: &mut DeviceCache) -> Result<(), Refused> {
         if self.slot.is_in_doubt() {
             cache.clear();
-            cache.enter(self.term);
+            cache.enter_term(self.term);
             self.commit_barrier().await?;
         }
         cache.load_record(self.shard, self.slot)
@@ -234,7 +240,9 @@ impl CommandContext<'_> {
         cache: &mut DeviceCache,
     ) -> CommandResult {
         let mut wills = Vec::new();
-        let reply = self.run(input, dedup, cache, &mut wills).await?;
+        let reply = self
+            .decide_and_commit(input, dedup, cache, &mut wills)
+            .await?;
 
         for epoch in wills {
             self.shard.common.meters.wills.increment(1);
@@ -245,7 +253,7 @@ impl CommandContext<'_> {
                 let common = &self.shard.common;
                 common.wills.unconfirmed((self.slot.id().clone(), epoch));
                 cache.clear();
-                cache.enter(self.term);
+                cache.enter_term(self.term);
                 self.shard
                     .set_alarm(self.slot.id(), timers::RETRY, Alarm::WillPublished(epoch));
             }
@@ -279,9 +287,12 @@ impl CommandContext<'_> {
         cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
         let input = Input::WillPublished { epoch };
-        self.run(input, None, cache, &mut Vec::new()).await?;
+        self.decide_and_commit(input, None, cache, &mut Vec::new())
+            .await?;
         let common = &self.shard.common;
-        common.wills.confirmed(&(self.slot.id().clone(), epoch));
+        common
+            .wills
+            .mark_confirmed(&(self.slot.id().clone(), epoch));
         Ok(())
     }
 
@@ -293,13 +304,13 @@ impl CommandContext<'_> {
         if !is_covered || sweep.is_client_confirmed(self.slot.id()) {
             return None;
         }
-        self.shard.common.meters.lost.increment(1);
+        self.shard.common.meters.lost_connections.increment(1);
         Some(session.epoch)
     }
 
     /// Returns the stored outcome if this remote command was already applied.
-    fn applied_before(&self, call: &Call) -> Result<Option<Outcome>, Refused> {
-        if call.again || self.shard.dedup.contains(&call.id) {
+    fn previous_outcome(&self, call: &Call) -> Result<Option<Outcome>, Refused> {
+        if call.is_retry || self.shard.dedup.contains(&call.id) {
             deduplication::find(self.shard.rows(), &call.id)
         } else {
             Ok(None)
@@ -376,7 +387,7 @@ impl CommandContext<'_> {
 
     /// Runs the state machine. Gateways retry disconnects, so a duplicate republishes only what a
     /// previous owner may have missed.
-    pub(super) fn run_machine(
+    pub(super) fn run_state_machine(
         &self,
         input: Input,
         record: Option<&DeviceRecord>,
@@ -406,7 +417,7 @@ impl CommandContext<'_> {
         }
     }
 
-    async fn run(
+    async fn decide_and_commit(
         &self,
         input: Input,
         dedup: Option<&DedupInfo>,
@@ -424,7 +435,7 @@ impl CommandContext<'_> {
 
         // Will confirmations have their own retry.
         let resolve_unknown = !matches!(input, Input::WillPublished { .. });
-        let mut decision = self.decision(input, cache, now)?;
+        let mut decision = self.decide_input(input, cache, now)?;
         let change_records = &decision.records;
         let effects = decision.change.effects;
         let _publisher = register_will(common, self.slot.id(), cache.record(), &effects);
@@ -436,7 +447,7 @@ impl CommandContext<'_> {
             // A read is valid only if this node is still the owner afterward. An in-memory change
             // must also get its timers.
             self.shard.ensure_term_for(self.slot.id(), self.term)?;
-            self.adopt(next.take(), false, None, cache, now);
+            self.apply_in_memory(next.take(), false, None, cache, now);
         }
 
         let mut dedup_row = match (dedup, &next) {
@@ -470,7 +481,7 @@ impl CommandContext<'_> {
                     if let Some(dedup) = dedup.filter(|_| has_dedup_row) {
                         self.shard.dedup.insert(dedup.id, common.clock.tick());
                     }
-                    self.adopt(next.take(), true, append, cache, now);
+                    self.apply_in_memory(next.take(), true, append, cache, now);
                     crash::point("actor.adopted");
                 },
                 Effect::Reply(Reply::Opened(opened)) => {
@@ -496,7 +507,7 @@ impl CommandContext<'_> {
         Ok(response)
     }
 
-    fn adopt(
+    fn apply_in_memory(
         &self,
         next: Option<(RecordChange, Option<(ShadowKind, Shadow)>)>,
         is_stored: bool,
@@ -525,7 +536,7 @@ impl CommandContext<'_> {
                 named_shadows.update(&kind, &shadow);
             }
             if shadow.version() > 0 {
-                cache.keep_shadow(kind, shadow, self.shard.common.config.cached_shadows_max);
+                cache.cache_shadow(kind, shadow, self.shard.common.config.cached_shadows_max);
             } else {
                 cache.shadows.remove(&kind);
             }

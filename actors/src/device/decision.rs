@@ -28,7 +28,7 @@ pub(super) struct Decision {
 }
 
 impl CommandContext<'_> {
-    pub(super) fn decision(
+    pub(super) fn decide_input(
         &self,
         input: Input,
         cache: &mut DeviceCache,
@@ -108,7 +108,7 @@ impl CommandContext<'_> {
             };
 
             rules.shadow.omits_metadata = contract.omits_metadata;
-            let mut change = self.run_machine(input, record, &rules, now);
+            let mut change = self.run_state_machine(input, record, &rules, now);
 
             let (outcome, warning) = match contract.enforce(&write, &mut change) {
                 Verdict::Accepted => return (change, None),
@@ -122,7 +122,7 @@ impl CommandContext<'_> {
             return (change, warning);
         }
 
-        (self.run_machine(input, record, &rules, now), None)
+        (self.run_state_machine(input, record, &rules, now), None)
     }
 
     /// A rule does not read the response to its shadow request.

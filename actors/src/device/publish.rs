@@ -97,13 +97,17 @@ impl PendingPublishes {
             }
         };
         if timeout(DELIVERY_TIMEOUT, drain).await.is_err() {
-            tokio::spawn(finish(in_flight, Arc::clone(shard), client.clone()));
+            tokio::spawn(finish_publishes(
+                in_flight,
+                Arc::clone(shard),
+                client.clone(),
+            ));
         }
         wills
     }
 }
 
-async fn finish(
+async fn finish_publishes(
     mut in_flight: FuturesUnordered<BoxFuture<'static, Option<SessionEpoch>>>,
     shard: Arc<Shard>,
     client: ClientId,

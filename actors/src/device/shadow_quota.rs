@@ -67,7 +67,7 @@ impl CommandContext<'_> {
         };
         let named_shadows = match &mut cache.named_shadows {
             Some(named_shadows) => named_shadows,
-            unread @ None => unread.insert(self.read_named(raised_max)?),
+            unread @ None => unread.insert(self.read_named_shadows(raised_max)?),
         };
         let has_room = named_shadows.has_room_for(kind, max);
         let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
@@ -95,9 +95,9 @@ impl CommandContext<'_> {
                 .is_some_and(|client| trusted.contains(client.as_str()))
     }
 
-    fn read_named(&self, max: usize) -> Result<NamedShadows, Refused> {
+    fn read_named_shadows(&self, max: usize) -> Result<NamedShadows, Refused> {
         let rows = self.shard.rows();
-        let prefix = records::prefix(self.slot.id());
+        let prefix = records::client_prefix(self.slot.id());
         // The key of the classic shadow is the prefix itself.
         let mut named_shadows = NamedShadows::default();
         let mut after = prefix.clone();

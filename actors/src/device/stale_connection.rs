@@ -36,7 +36,7 @@ pub(crate) async fn before_connect(
     client: &ClientId,
     record: Option<&DeviceRecord>,
 ) -> Option<Input> {
-    let session = open(record)?;
+    let session = connected_session(record)?;
     let epoch = session.epoch;
     match Box::pin(check_connection(shard, client, session)).await {
         ConnectionCheck::Held => None,
@@ -51,7 +51,7 @@ pub(crate) async fn before_connect(
 }
 
 /// Returns the input to apply after a gateway abandoned a connect that may have been recorded.
-pub(crate) async fn review(
+pub(crate) async fn recheck_session(
     shard: &Shard,
     client: &ClientId,
     record: Option<&DeviceRecord>,
@@ -77,7 +77,7 @@ pub(crate) async fn review(
     }
 }
 
-fn open(record: Option<&DeviceRecord>) -> Option<&Session> {
+fn connected_session(record: Option<&DeviceRecord>) -> Option<&Session> {
     let session = record?.session.as_ref()?;
     (session.link == Link::Up).then_some(session)
 }
@@ -102,7 +102,7 @@ async fn check_connection(shard: &Shard, client: &ClientId, session: &Session) -
         {
             ConnectionCheck::Phantom(Box::new(Input::NeverAccepted { epoch }))
         },
-        Some(HoldStatus::Not | HoldStatus::NeverAccepted) => {
+        Some(HoldStatus::NotHeld | HoldStatus::NeverAccepted) => {
             ConnectionCheck::Phantom(Box::new(Input::GatewayLost { epoch }))
         },
         Some(HoldStatus::Ended(end)) => ConnectionCheck::Ended(end),

@@ -25,7 +25,7 @@ use crate::{
     records,
     shard::Shard,
     sites::{
-        change_tracking::{self, PendingChange, filter_device_record, party_of},
+        change_tracking::{self, PendingChange, filter_device_record, linked_site_of},
         merge_rules::reconcile_incoming,
         rows::{self, SiteWrites, StoredReplica},
         rpc::{Incoming, Job, LinkedSite, SiteResponse, Verdict},
@@ -50,14 +50,16 @@ impl CommandContext<'_> {
         let device = self.slot.id().as_device().ok_or(Refused::NotListed)?;
         let response = match job {
             Job::Receive(link, incoming) => self.receive(&device, &link, *incoming, cache).await?,
-            Job::Review(link) => SiteResponse::Done(self.review(&device, &link, cache).await?),
+            Job::Review(link) => {
+                SiteResponse::Done(self.reconcile_device(&device, &link, cache).await?)
+            },
             Job::Show(link) => self
                 .mirror_presence(&device, &link, cache)
                 .await
                 .map(|()| SiteResponse::Done(true))?,
             Job::Observe(item, content) => {
-                if let Some(link) = party_of(self.shard, &device, cache.record())? {
-                    self.store(observe_elsewhere(self.shard, &link, &item, &content)?)
+                if let Some(link) = linked_site_of(self.shard, &device, cache.record())? {
+                    self.store(observe_external_item(self.shard, &link, &item, &content)?)
                         .await?;
                 }
                 SiteResponse::Done(true)
@@ -138,13 +140,14 @@ impl CommandContext<'_> {
 
     /// Updates all replicas of the device and returns `true` if it belongs to the site. Otherwise
     /// its items are deleted at the site.
-    async fn review(
+    async fn reconcile_device(
         &self,
         device: &DeviceId,
         link: &LinkedSite,
         cache: &mut DeviceCache,
     ) -> Result<bool, Refused> {
-        let belongs_to_site = party_of(self.shard, device, cache.record())?.as_ref() == Some(link);
+        let belongs_to_site =
+            linked_site_of(self.shard, device, cache.record())?.as_ref() == Some(link);
         if let Some(record) = filter_device_record(cache.record())
             .filter(|record| belongs_to_site && record.attributes.site.is_none())
         {
@@ -155,19 +158,21 @@ impl CommandContext<'_> {
         }
 
         let mut changes = SiteWrites::new(self.shard.rows(), link, self.now());
-        for item in self.items(device, link, belongs_to_site)? {
+        for item in self.sync_items(device, link, belongs_to_site)? {
             match (&item, belongs_to_site) {
                 (SyncItem::Device(_), false) => changes.move_out(&item)?,
                 (SyncItem::Shadow(..), false) => changes.observe(&item, None)?,
                 (SyncItem::Presence(_), false) => changes.forget(&item),
                 (_, false) => {},
                 (_, true) => {
-                    if let ItemLocation::Here(content) = self.locate_item(&item, link.end, cache)? {
+                    if let ItemLocation::Here(content) =
+                        self.locate_item(&item, link.side, cache)?
+                    {
                         changes.observe(&item, content.as_ref())?;
                     }
                 },
             }
-            if changes.writes.iter().map(weight).sum::<usize>() >= COMMIT_BYTES {
+            if changes.writes.iter().map(estimated_bytes).sum::<usize>() >= COMMIT_BYTES {
                 self.store(std::mem::take(&mut changes.writes)).await?;
             }
         }
@@ -178,7 +183,7 @@ impl CommandContext<'_> {
     }
 
     /// Returns the device's items that have or need a replica, starting with the device record.
-    fn items(
+    fn sync_items(
         &self,
         device: &DeviceId,
         link: &LinkedSite,
@@ -217,7 +222,7 @@ impl CommandContext<'_> {
         let site = cache
             .record()
             .and_then(|record| record.attributes.site.as_ref());
-        if link.end == SyncSide::Site || site != Some(&link.site) {
+        if link.side == SyncSide::Site || site != Some(&link.site) {
             return Ok(());
         }
 
@@ -247,7 +252,7 @@ impl CommandContext<'_> {
         if self.shard.sites.get(&link.site).is_none() {
             return Ok(SiteResponse::Received((Verdict::Later, None)));
         }
-        if !item.is_writable_by(link.end.other()) {
+        if !item.is_writable_by(link.side.other()) {
             if matches!(item, SyncItem::Presence(_)) {
                 self.store(self.corrected_presence(link, &incoming, cache)?)
                     .await?;
@@ -256,18 +261,18 @@ impl CommandContext<'_> {
         }
 
         // A site must not claim the ID of a cloud app.
-        let is_app = link.end == SyncSide::Cloud
+        let is_app = link.side == SyncSide::Cloud
             && cache
                 .record()
                 .is_some_and(|record| record.kind == Kind::App);
         let belongs_to_site =
-            !is_app && party_of(self.shard, device, cache.record())?.as_ref() == Some(link);
+            !is_app && linked_site_of(self.shard, device, cache.record())?.as_ref() == Some(link);
         // The cloud assigns devices to sites. A site may claim only IDs that are unused in the
         // cloud.
-        let is_assigned = link.end == SyncSide::Site && is_record && remote.exists();
+        let is_assigned = link.side == SyncSide::Site && is_record && remote.exists();
         let is_unclaimed = !(belongs_to_site || is_app)
             && filter_device_record(cache.record()).is_none()
-            && (link.end == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
+            && (link.side == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
 
         let verdict = if belongs_to_site || is_assigned || (is_unclaimed && is_record) {
             let content = self.merge(device, link, incoming, cache).await?;
@@ -275,7 +280,7 @@ impl CommandContext<'_> {
         } else if is_unclaimed && remote.exists() {
             Verdict::Unknown
         } else {
-            if link.end == SyncSide::Cloud {
+            if link.side == SyncSide::Cloud {
                 if let Some(revoked) = self.late_revocation(device, link, &incoming)? {
                     return Ok(SiteResponse::Received((Verdict::Settled, Some(revoked))));
                 }
@@ -299,12 +304,12 @@ impl CommandContext<'_> {
         let mut stored = changes.load(&echo.item)?;
 
         if echo.replica.exists() && !stored.replica.has_seen(&echo.replica) {
-            stored.replica = reconcile_incoming(&stored.replica, echo, link.end, now, 0).replica;
+            stored.replica = reconcile_incoming(&stored.replica, echo, link.side, now, 0).replica;
             let local_presence =
                 filter_device_record(cache.record()).and_then(content::encode_presence);
             stored
                 .replica
-                .observe(local_presence.as_ref(), link.end, now);
+                .observe(local_presence.as_ref(), link.side, now);
             changes.store(stored, true)?;
         }
         Ok(changes.writes)
@@ -321,19 +326,19 @@ impl CommandContext<'_> {
     ) -> Result<Option<Content>, Refused> {
         let item = &incoming.item;
         let now = self.now();
-        let local = self.locate_item(item, link.end, cache)?;
+        let local = self.locate_item(item, link.side, cache)?;
         let mut changes = SiteWrites::new(self.shard.rows(), link, now);
         let mut stored = changes.load(item)?;
         if let ItemLocation::Here(content) = &local {
-            stored.replica.observe(content.as_ref(), link.end, now);
+            stored.replica.observe(content.as_ref(), link.side, now);
         }
 
         let bytes_max = self.shard.common.config.rules.shadow.document_bytes;
-        let merged = reconcile_incoming(&stored.replica, &incoming, link.end, now, bytes_max);
-        let must_send = merged.replica != incoming.replica && item.is_writable_by(link.end);
+        let merged = reconcile_incoming(&stored.replica, &incoming, link.side, now, bytes_max);
+        let must_send = merged.replica != incoming.replica && item.is_writable_by(link.side);
 
         if matches!(item, SyncItem::Device(_)) {
-            if must_send && stored.queued > 0 && !changes.is_queued(&stored)? {
+            if must_send && stored.queued_at > 0 && !changes.is_queued(&stored)? {
                 // The item was acknowledged but ignored, because the device did not belong to the
                 // site then.
                 changes.resend(Some(device))?;
@@ -341,7 +346,7 @@ impl CommandContext<'_> {
             if !merged.replica.exists() {
                 changes.writes.push(rows::put(
                     Table::Replica,
-                    rows::home_key(device),
+                    rows::home_site_key(device),
                     &link.site,
                 )?);
             }
@@ -364,13 +369,13 @@ impl CommandContext<'_> {
 
         let changes_group =
             |path: &String| has(local.as_ref(), path) != has(merged_content.as_ref(), path);
-        let has_new_permissions = incoming.guarded.iter().any(changes_group);
-        if let Some(input) = self.input(link, &incoming, local, merged_content, cache)? {
+        let has_new_permissions = incoming.protected_fields.iter().any(changes_group);
+        if let Some(input) = self.input_for_merge(link, &incoming, local, merged_content, cache)? {
             let context = CommandContext {
                 received: Some(&received),
                 ..*self
             };
-            let obsolete = replaced_deltas(device, &input).filter(|_| link.end == SyncSide::Site);
+            let obsolete = replaced_deltas(device, &input).filter(|_| link.side == SyncSide::Site);
             context.apply(input, None, cache).await?;
             if let Some(obsolete) = obsolete {
                 self.shard.common.outbox.drop_obsolete(vec![obsolete]).await;
@@ -394,7 +399,7 @@ impl CommandContext<'_> {
 
     /// Builds the input that brings a record or shadow to the wanted content. Returns `None` if it
     /// already matches.
-    fn input(
+    fn input_for_merge(
         &self,
         link: &LinkedSite,
         incoming: &Incoming,
@@ -468,7 +473,7 @@ fn has(content: Option<&Content>, path: &str) -> bool {
     content.is_some_and(|content| content.contains_key(path))
 }
 
-fn weight(write: &Write) -> usize {
+fn estimated_bytes(write: &Write) -> usize {
     match &write.operation {
         Operation::Put(value) => 64 + value.len(),
         Operation::Delete | Operation::DeletePrefix => 64,
@@ -504,7 +509,7 @@ fn shadow_input(
 }
 
 /// Builds the replica writes for an item that is stored elsewhere.
-pub(crate) fn observe_elsewhere(
+pub(crate) fn observe_external_item(
     shard: &Shard,
     link: &LinkedSite,
     item: &SyncItem,

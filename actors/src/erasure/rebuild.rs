@@ -72,7 +72,9 @@ impl FleetRouter {
 
     pub(super) async fn rebuild_erasures(&self, rollback: u64) -> Result<(), Refused> {
         let mut ownerless = Vec::new();
-        let owners = self.0.by_owner(&self.local().shard_ids(), &mut ownerless);
+        let owners = self
+            .0
+            .group_by_owner(&self.local().shard_ids(), &mut ownerless);
         if !ownerless.is_empty() {
             return Err(Refused::Unavailable);
         }

@@ -55,7 +55,7 @@ impl FleetRouter {
 
 impl EventStore {
     /// Returns the shard that stores a device's events.
-    pub fn shard_of(&self, device: &DeviceId) -> ShardId {
+    pub fn device_shard(&self, device: &DeviceId) -> ShardId {
         self.0.0.fleet.shard_of_key(device.as_str()).id
     }
 
@@ -77,13 +77,13 @@ impl EventStore {
             }
 
             let request = EventOperation::Write(device.clone(), batch);
-            let written: Option<Written> = self.call(self.shard_of(device), request).await?;
+            let written: Option<Written> = self.call(self.device_shard(device), request).await?;
             let Some(written) = written else {
                 return Ok(None);
             };
 
             total.outcomes.extend(written.outcomes);
-            total.held.extend(written.held);
+            total.referenced.extend(written.referenced);
             if parts.peek().is_none() {
                 return Ok(Some(total));
             }
@@ -92,7 +92,7 @@ impl EventStore {
 
     pub async fn get(&self, device: &DeviceId, id: &EventId) -> Result<Option<Event>, Refused> {
         let request = EventOperation::Get(device.clone(), id.clone());
-        Ok(self.events(self.shard_of(device), request).await?.pop())
+        Ok(self.events(self.device_shard(device), request).await?.pop())
     }
 
     /// Finds the events with this ID among the devices that match the query. They are in arrival
@@ -146,7 +146,7 @@ impl EventStore {
         limit: usize,
     ) -> Result<Vec<Event>, Refused> {
         let request = EventOperation::Arrivals(device.clone(), after, wire_limit(limit));
-        self.events(self.shard_of(device), request).await
+        self.events(self.device_shard(device), request).await
     }
 
     /// Lists a shard's events after the revision `after`, ordered by last change. Only an empty
@@ -193,12 +193,12 @@ impl EventStore {
 
     /// Face-recognition boxes upload the clip of event `E` as an event `DEVICE_E` that names no person.
     async fn separate_clip(&self, event: &Event) -> Result<Option<Event>, Refused> {
-        let Ok(id) = EventId::parse(&format!("{}_{}", event.device, event.known.id.as_str()))
+        let Ok(id) = EventId::parse(&format!("{}_{}", event.device, event.merged.id.as_str()))
         else {
             return Ok(None);
         };
         let clip = self.get(&event.device, &id).await?;
-        Ok(clip.filter(|clip| clip.known.person.is_none()))
+        Ok(clip.filter(|clip| clip.merged.person.is_none()))
     }
 
     /// Like [`Self::delete`], but only for events that also satisfy `is_wanted`.
@@ -224,11 +224,11 @@ impl EventStore {
             }
 
             for event in events {
-                let attachments = event.known.attachments.values();
+                let attachments = event.merged.attachments.values();
                 summary.events += 1;
                 summary.files += attachments.len() as u64;
                 summary.bytes += attachments.map(|attachment| attachment.size).sum::<u64>();
-                let shard = self.shard_of(&event.device);
+                let shard = self.device_shard(&event.device);
                 numbers.entry(shard).or_default().push(event.number);
             }
 
@@ -276,10 +276,7 @@ impl EventStore {
         &self,
         location: MediaLocation,
     ) -> Result<BTreeMap<ShardId, Vec<FileId>>, Refused> {
-        let request = |shards| ListGarbage {
-            shards,
-            place: location,
-        };
+        let request = |shards| ListGarbage { shards, location };
         let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for files in self.0.0.gather(request).await?.0 {
             for (shard, file) in files {

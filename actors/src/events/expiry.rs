@@ -8,8 +8,8 @@ use umbel_storage::table::Table;
 
 use super::{
     rows::{
-        Batch, DELETED, EVENT, GARBAGE, HELD, HOUR_MILLIS, LAST, PURGE, file_in, garbage_at,
-        numbered,
+        Batch, DELETED, EVENT, GARBAGE, HELD, HOUR_MILLIS, LAST, PURGE, garbage_prefix,
+        numbered_key, parse_file_id,
     },
     writer::{REMOVALS_MAX, Writer},
 };
@@ -55,15 +55,15 @@ async fn expire(shard: &Shard, retention: Retention) -> Result<bool, Refused> {
     let now = shard.common.clock.shared();
     let has_purged = purge_one(&mut writer).await?;
 
-    let numbers = oldest(&writer.batch, Table::Event, EVENT, |batch, _, value| {
+    let numbers = scan_expired(&writer.batch, Table::Event, EVENT, |batch, _, value| {
         let event: umbel_core::events::Event = batch.decode(value)?;
         Ok((now.since(event.received_at) >= retention.events).then_some(event.number))
     })?;
     let expired = numbers.len();
     writer.delete(numbers).await?;
 
-    let files = oldest(&writer.batch, Table::Media, HELD, |batch, key, value| {
-        let (file, number): (_, u64) = (file_in(key)?, batch.decode(value)?);
+    let files = scan_expired(&writer.batch, Table::Media, HELD, |batch, key, value| {
+        let (file, number): (_, u64) = (parse_file_id(key)?, batch.decode(value)?);
         Ok((now.since(file.at) >= retention.files).then_some((file, number)))
     })?;
     for (file, number) in &files {
@@ -73,18 +73,18 @@ async fn expire(shard: &Shard, retention: Retention) -> Result<bool, Refused> {
         writer.commit_if_full().await?;
     }
 
-    let bucket_prefix = garbage_at(MediaLocation::Bucket);
-    let unclaimed = oldest(&writer.batch, Table::Media, GARBAGE, |_, key, _| {
+    let bucket_prefix = garbage_prefix(MediaLocation::Bucket);
+    let unclaimed = scan_expired(&writer.batch, Table::Media, GARBAGE, |_, key, _| {
         let is_expired =
-            now.since(file_in(key)?.at) >= retention.files.saturating_add(GARBAGE_RETENTION);
+            now.since(parse_file_id(key)?.at) >= retention.files.saturating_add(GARBAGE_RETENTION);
         Ok((is_expired && !key.starts_with(&bucket_prefix)).then(|| key.to_vec()))
     })?;
     for key in unclaimed {
         writer.batch.delete(Table::Media, key);
     }
 
-    let last_hour = numbered(DELETED, (now.millis() / HOUR_MILLIS).saturating_sub(1));
-    let tombstones = oldest(&writer.batch, Table::Event, DELETED, |_, key, _| {
+    let last_hour = numbered_key(DELETED, (now.millis() / HOUR_MILLIS).saturating_sub(1));
+    let tombstones = scan_expired(&writer.batch, Table::Event, DELETED, |_, key, _| {
         Ok((key < last_hour.as_slice()).then(|| key.to_vec()))
     })?;
     for key in tombstones {
@@ -110,7 +110,7 @@ async fn purge_one(writer: &mut Writer<'_>) -> Result<bool, Refused> {
 }
 
 /// Collects the leading expired rows of a kind. Usually there are none, which costs one read.
-fn oldest<T>(
+fn scan_expired<T>(
     batch: &Batch<'_>,
     table: Table,
     kind: u8,

@@ -42,12 +42,12 @@ pub(super) async fn handle_shard_request(
         },
         EventOperation::Held(files) => EventResponse::Held(writer.await?.referenced_files(files)?),
         EventOperation::Collected(files) => {
-            writer.await?.collected(files).await?;
+            writer.await?.mark_collected(files).await?;
             EventResponse::Done(())
         },
         EventOperation::Get(device, id) => {
             let get = move |rows: &Batch<'_>| {
-                let event = rows.named(&device, &id)?;
+                let event = rows.event_by_id(&device, &id)?;
                 let is_purged = rows.is_purged(&device)?;
                 Ok(event.into_iter().filter(|_| !is_purged).collect())
             };
@@ -67,12 +67,15 @@ pub(super) async fn handle_shard_request(
 async fn read(
     fleet: &LocalFleet,
     shard: &Shard,
-    events: impl FnOnce(&Batch<'_>) -> Result<Vec<Event>, Refused> + Send + 'static,
+    load_events: impl FnOnce(&Batch<'_>) -> Result<Vec<Event>, Refused> + Send + 'static,
 ) -> Result<EventResponse, Refused> {
     let read = move |shards: &[Arc<Shard>]| {
         let shard = shards.first().ok_or(Refused::NotOwner)?;
-        events(&Batch::new(shard.rows()))
+        load_events(&Batch::new(shard.rows()))
     };
-    let events = fleet.read_all(&[shard.id], read).await?;
-    Ok(EventResponse::Page(EventPage { events, next: None }))
+    let load_events = fleet.read_all(&[shard.id], read).await?;
+    Ok(EventResponse::Page(EventPage {
+        events: load_events,
+        next: None,
+    }))
 }

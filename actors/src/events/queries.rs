@@ -16,7 +16,8 @@ use super::{
     owner::EVENTS_MAX,
     rows::{
         ARRIVAL, BY_DEVICE, BY_ID, BY_KIND, BY_PERSON, BY_TIME, Batch, CHANGE, HOUR_COUNT,
-        HOUR_MILLIS, file_in, garbage_at, hour_count_key, key, number_in, numbered,
+        HOUR_MILLIS, garbage_prefix, hour_count_key, key, numbered_key, parse_file_id,
+        parse_number,
     },
     rpc::EventPage,
 };
@@ -85,7 +86,7 @@ impl<'a> IndexCursor<'a> {
 }
 
 /// Selects the index prefixes that cover all events matching the filter.
-fn prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Vec<Vec<u8>> {
+fn index_prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Vec<Vec<u8>> {
     if let Some(device) = &filter.device
         && !is_in_shard(shard, device)
     {
@@ -122,7 +123,7 @@ struct DeviceMatchCache {
 }
 
 impl DeviceMatchCache {
-    fn has(&mut self, shard: &Shard, device: &DeviceId) -> Result<bool, Refused> {
+    fn is_match(&mut self, shard: &Shard, device: &DeviceId) -> Result<bool, Refused> {
         if let Some(is_match) = self.matches.get(device) {
             return Ok(*is_match);
         }
@@ -156,7 +157,7 @@ pub(super) fn page(
     let mut sources = Vec::new();
     let mut heads = BinaryHeap::new();
     for shard in shards {
-        for prefix in prefixes(shard, filter, &match_cache.filter) {
+        for prefix in index_prefixes(shard, filter, &match_cache.filter) {
             let mut source = IndexCursor::new(shard, prefix, before);
             heads.extend(source.next()?.map(|first| (first, sources.len())));
             sources.push(source);
@@ -184,9 +185,9 @@ pub(super) fn page(
         if let Some(event) = Batch::new(source.shard.rows()).event(position.number)?
             && Position::from_event(&event) == position
             && filter.matches(&event)
-            && match_cache.has(source.shard, &event.device)?
+            && match_cache.is_match(source.shard, &event.device)?
         {
-            bytes += event.known.encoded_size_bound();
+            bytes += event.merged.encoded_size_bound();
             page.events.push(event);
         }
     }
@@ -204,18 +205,18 @@ pub(super) fn arrivals(
     }
     let after = key(ARRIVAL, device, &after.to_be_bytes());
     scan_index(batch, &key(ARRIVAL, device, &[]), after, limit, |key, _| {
-        batch.event(number_in(key)?)
+        batch.event(parse_number(key)?)
     })
 }
 
 pub(super) fn changes(batch: &Batch<'_>, after: u64, limit: u32) -> Result<Vec<Event>, Refused> {
-    let after = numbered(CHANGE, after);
+    let after = numbered_key(CHANGE, after);
     scan_index(batch, &[CHANGE], after, limit, |key, value| {
         let Some(event) = batch.event(batch.decode(value)?)? else {
             return Ok(None);
         };
         // An event that changed meanwhile appears later, at its new revision.
-        let is_current = event.revision == number_in(key)? && !batch.is_purged(&event.device)?;
+        let is_current = event.revision == parse_number(key)? && !batch.is_purged(&event.device)?;
         Ok(is_current.then_some(event))
     })
 }
@@ -239,9 +240,9 @@ fn scan_index(
         }
 
         for (key, value) in keys {
-            if let Some(load_event) = load_event(&key, &value)? {
-                bytes += load_event.known.encoded_size_bound();
-                events.push(load_event);
+            if let Some(event) = load_event(&key, &value)? {
+                bytes += event.merged.encoded_size_bound();
+                events.push(event);
             }
             if events.len() >= limit || bytes > PAGE_BYTES_MAX {
                 return Ok(events);
@@ -300,13 +301,13 @@ pub(super) fn garbage(
     location: MediaLocation,
 ) -> Result<Vec<(ShardId, FileId)>, Refused> {
     let mut files = Vec::new();
-    let prefix = garbage_at(location);
+    let prefix = garbage_prefix(location);
     for shard in shards {
         for (key, _) in shard
             .rows()
             .scan(Table::Media, &prefix, None, GARBAGE_MAX)?
         {
-            files.push((shard.id, file_in(&key)?));
+            files.push((shard.id, parse_file_id(&key)?));
         }
     }
     Ok(files)

@@ -24,8 +24,8 @@ pub fn relocate_media(
 ) -> Write {
     let relocate = || {
         let mut event: Event = codec::decode(FORMAT, value).ok()?;
-        for attachment in event.known.attachments.values_mut() {
-            if let MediaLocation::Node(holder) = &mut attachment.file.place {
+        for attachment in event.merged.attachments.values_mut() {
+            if let MediaLocation::Node(holder) = &mut attachment.file.location {
                 *holder = node;
                 files.insert(attachment.file.id);
             }

@@ -56,18 +56,18 @@ pub(crate) fn key(kind: u8, name: impl AsRef<str>, suffix: &[u8]) -> Vec<u8> {
     [&[kind], name.as_ref().as_bytes(), &[0], suffix].concat()
 }
 
-pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
+pub(crate) fn numbered_key(kind: u8, number: u64) -> Vec<u8> {
     [&[kind][..], &number.to_be_bytes()].concat()
 }
 
 /// Parses the number at the end of a key.
-pub(super) fn number_in(key: &[u8]) -> Result<u64, Refused> {
+pub(super) fn parse_number(key: &[u8]) -> Result<u64, Refused> {
     let last = key.last_chunk().ok_or(Refused::Unreadable)?;
     Ok(u64::from_be_bytes(*last))
 }
 
 /// Parses the file ID at the end of a key.
-pub(super) fn file_in(key: &[u8]) -> Result<FileId, Refused> {
+pub(super) fn parse_file_id(key: &[u8]) -> Result<FileId, Refused> {
     let last = key.last_chunk::<16>();
     let file = last.and_then(|last| FileId::from_bytes(last));
     file.ok_or(Refused::Unreadable)
@@ -77,16 +77,16 @@ pub(crate) fn file_reference_key(file: FileId) -> Vec<u8> {
     [&[HELD][..], &file.to_bytes()].concat()
 }
 
-pub(super) fn garbage_at(location: MediaLocation) -> Vec<u8> {
+pub(super) fn garbage_prefix(location: MediaLocation) -> Vec<u8> {
     let node = match location {
         MediaLocation::Node(NodeId(node)) => node,
         MediaLocation::Bucket => u64::MAX,
     };
-    numbered(GARBAGE, node)
+    numbered_key(GARBAGE, node)
 }
 
-pub(super) fn garbage(file: MediaFile) -> Vec<u8> {
-    [garbage_at(file.place), file.id.to_bytes().to_vec()].concat()
+pub(super) fn garbage_key(file: MediaFile) -> Vec<u8> {
+    [garbage_prefix(file.location), file.id.to_bytes().to_vec()].concat()
 }
 
 /// Returns the purge marker for a commit that deletes a device with events. The events may not fit
@@ -105,8 +105,8 @@ pub(crate) fn purge_marker(
 }
 
 /// The valueless index keys of an event.
-fn indexes(event: &Event) -> BTreeSet<Vec<u8>> {
-    let fields = &event.known;
+fn index_keys(event: &Event) -> BTreeSet<Vec<u8>> {
+    let fields = &event.merged;
     let position = Position::from_event(event).key();
     let mut keys = BTreeSet::from([
         key(ARRIVAL, &event.device, &event.number.to_be_bytes()),
@@ -159,11 +159,11 @@ impl<'a> Batch<'a> {
         writes.collect()
     }
 
-    pub(crate) fn has(&self, table: Table, key: Vec<u8>) -> Result<bool, Refused> {
-        Ok(self.raw(table, key)?.is_some())
+    pub(crate) fn contains(&self, table: Table, key: Vec<u8>) -> Result<bool, Refused> {
+        Ok(self.get_raw(table, key)?.is_some())
     }
 
-    fn raw(&self, table: Table, key: Vec<u8>) -> Result<Option<Vec<u8>>, Refused> {
+    fn get_raw(&self, table: Table, key: Vec<u8>) -> Result<Option<Vec<u8>>, Refused> {
         let row = (table, key);
         match self.changes.get(&row) {
             Some(changed) => Ok(changed.clone()),
@@ -176,7 +176,7 @@ impl<'a> Batch<'a> {
     }
 
     fn get<T: DeserializeOwned>(&self, key: Vec<u8>) -> Result<Option<T>, Refused> {
-        let value = self.raw(Table::Event, key)?;
+        let value = self.get_raw(Table::Event, key)?;
         value.map(|value| self.decode(&value)).transpose()
     }
 
@@ -185,22 +185,26 @@ impl<'a> Batch<'a> {
     }
 
     pub(crate) fn event(&self, number: u64) -> Result<Option<Event>, Refused> {
-        self.get(numbered(EVENT, number))
+        self.get(numbered_key(EVENT, number))
     }
 
-    pub(crate) fn named(&self, device: &DeviceId, id: &EventId) -> Result<Option<Event>, Refused> {
+    pub(crate) fn event_by_id(
+        &self,
+        device: &DeviceId,
+        id: &EventId,
+    ) -> Result<Option<Event>, Refused> {
         let number = self.get(key(NAMED, device, id.as_str().as_bytes()))?;
         number.map_or(Ok(None), |number| self.event(number))
     }
 
     /// Returns `true` if the device was deleted and its events await purging.
     pub(super) fn is_purged(&self, device: &DeviceId) -> Result<bool, Refused> {
-        self.has(Table::Event, key(PURGE, device, &[]))
+        self.contains(Table::Event, key(PURGE, device, &[]))
     }
 
     /// Writes a tombstone that lasts at least an hour.
     pub(super) fn put_tombstone(&mut self, event: &Event, now: Timestamp) -> Result<(), Refused> {
-        let key = deleted(now.millis() / HOUR_MILLIS, &event.device, &event.known.id);
+        let key = deleted(now.millis() / HOUR_MILLIS, &event.device, &event.merged.id);
         self.put(Table::Event, key, &now)
     }
 
@@ -232,7 +236,7 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    fn add(&mut self, key: Vec<u8>, delta: i64) -> Result<(), Refused> {
+    fn add_to_count(&mut self, key: Vec<u8>, delta: i64) -> Result<(), Refused> {
         let count = self.count(key.clone())?.saturating_add_signed(delta);
         if count > 0 {
             return self.put(Table::Event, key, &count);
@@ -277,7 +281,7 @@ impl<'a> Batch<'a> {
         before: Option<&Event>,
         after: Option<&Event>,
     ) -> Result<(), Refused> {
-        let [old, new] = [before, after].map(|event| event.map(indexes).unwrap_or_default());
+        let [old, new] = [before, after].map(|event| event.map(index_keys).unwrap_or_default());
         for key in old.difference(&new) {
             self.delete(Table::Event, key.clone());
         }
@@ -288,48 +292,48 @@ impl<'a> Batch<'a> {
         let [old, new] = [before, after].map(|event| event.map(Event::files).unwrap_or_default());
         for file in old.difference(&new) {
             self.delete(Table::Media, file_reference_key(file.id));
-            self.set(Table::Media, garbage(*file), Some(Vec::new()));
+            self.set(Table::Media, garbage_key(*file), Some(Vec::new()));
         }
 
         if let Some(event) = before {
-            self.delete(Table::Event, numbered(EVENT, event.number));
-            self.delete(Table::Event, numbered(CHANGE, event.revision));
-            self.delete(Table::Event, name_of(event));
-            self.tally(event, -1)?;
+            self.delete(Table::Event, numbered_key(EVENT, event.number));
+            self.delete(Table::Event, numbered_key(CHANGE, event.revision));
+            self.delete(Table::Event, event_id_key(event));
+            self.update_counts(event, -1)?;
         }
 
         let Some(event) = after else { return Ok(()) };
         for file in new.difference(&old) {
             self.put(Table::Media, file_reference_key(file.id), &event.number)?;
         }
-        self.put(Table::Event, numbered(EVENT, event.number), event)?;
+        self.put(Table::Event, numbered_key(EVENT, event.number), event)?;
         self.put(
             Table::Event,
-            numbered(CHANGE, event.revision),
+            numbered_key(CHANGE, event.revision),
             &event.number,
         )?;
-        self.put(Table::Event, name_of(event), &event.number)?;
+        self.put(Table::Event, event_id_key(event), &event.number)?;
 
         let last = self.count(vec![LAST])?.max(event.revision);
         self.put(Table::Event, vec![LAST], &last)?;
-        self.tally(event, 1)
+        self.update_counts(event, 1)
     }
 
-    fn tally(&mut self, event: &Event, delta: i64) -> Result<(), Refused> {
-        self.add(vec![SHARD_COUNT], delta)?;
-        self.add(key(DEVICE_COUNT, &event.device, &[]), delta)?;
-        self.add(hour_count_key(&event.device, event.time()), delta)
+    fn update_counts(&mut self, event: &Event, delta: i64) -> Result<(), Refused> {
+        self.add_to_count(vec![SHARD_COUNT], delta)?;
+        self.add_to_count(key(DEVICE_COUNT, &event.device, &[]), delta)?;
+        self.add_to_count(hour_count_key(&event.device, event.time()), delta)
     }
 }
 
 fn deleted(hour: u64, device: &DeviceId, id: &EventId) -> Vec<u8> {
     [
-        numbered(DELETED, hour),
+        numbered_key(DELETED, hour),
         key(NAMED, device, id.as_str().as_bytes()),
     ]
     .concat()
 }
 
-fn name_of(event: &Event) -> Vec<u8> {
-    key(NAMED, &event.device, event.known.id.as_str().as_bytes())
+fn event_id_key(event: &Event) -> Vec<u8> {
+    key(NAMED, &event.device, event.merged.id.as_str().as_bytes())
 }

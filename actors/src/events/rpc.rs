@@ -70,7 +70,7 @@ pub struct Written {
     /// One outcome per part, in order.
     pub outcomes: Vec<Outcome>,
     /// The files that events now reference. The others are duplicates or were rejected.
-    pub held: Vec<FileId>,
+    pub referenced: Vec<FileId>,
 }
 
 /// Events, the latest first.
@@ -150,14 +150,14 @@ impl Rpc for CountEvents {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListGarbage {
     pub shards: Vec<ShardId>,
-    pub place: MediaLocation,
+    pub location: MediaLocation,
 }
 
 impl Rpc for ListGarbage {
     type Reply = Vec<(ShardId, FileId)>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let read = move |shards: &[Arc<Shard>]| queries::garbage(shards, self.place);
+        let read = move |shards: &[Arc<Shard>]| queries::garbage(shards, self.location);
         fleet.read_all(&self.shards, read).await
     }
 }

@@ -39,7 +39,7 @@ fn part(id: &str, minute: u64) -> EventPart {
 fn picture(id: &str, at: Timestamp, nonce: u64) -> EventPart {
     let file = MediaFile {
         id: FileId { at, nonce },
-        place: HERE,
+        location: HERE,
     };
     let attachment = Attachment {
         file,
@@ -82,7 +82,7 @@ impl Fixture {
         loop {
             let page = self.store().list(filter.clone(), before, 2).await.unwrap();
             let events = page.events.iter();
-            all.extend(events.map(|event| format!("{}/{}", event.device, event.known.id)));
+            all.extend(events.map(|event| format!("{}/{}", event.device, event.merged.id)));
             before = page.next;
             if before.is_none() {
                 return all;
@@ -113,7 +113,7 @@ async fn a_batch_takes_one_commit_and_a_retry_takes_none() {
     assert_eq!(world.ledger.proposals(), before + 1);
     let world = world.crash_and_restart(fast_config()).await;
     let arrived = world.store().arrivals(&device("a"), 0, 999).await.unwrap();
-    assert!(arrived.into_iter().map(|event| event.known).eq(batch));
+    assert!(arrived.into_iter().map(|event| event.merged).eq(batch));
     let since = Timestamp::from_millis(50 * 60_000);
     let counts = world
         .store()
@@ -144,13 +144,13 @@ async fn a_part_waits_for_the_commit_of_a_canceled_request() {
     let upload = vec![picture("e", world.clock.shared(), 1)];
     let (written, ()) = tokio::join!(world.write("a", upload), release);
     assert_eq!(
-        (written.outcomes, written.held.len()),
+        (written.outcomes, written.referenced.len()),
         (vec![Outcome::Merged], 1)
     );
     let double = world
         .write("a", vec![picture("e", world.clock.shared(), 2)])
         .await;
-    assert_eq!(double.held, []);
+    assert_eq!(double.referenced, []);
 }
 
 #[tokio::test]
@@ -252,10 +252,10 @@ async fn an_event_outlives_its_files_and_then_leaves_no_row() {
         assert_eq!(event.map(|event| event.files().len()), files);
         world.clock.advance(HOUR);
     }
-    let (shard, id) = (store.shard_of(&a), written.held[0]);
+    let (shard, id) = (store.device_shard(&a), written.referenced[0]);
     assert_eq!(store.garbage(HERE).await, Ok([(shard, vec![id])].into()));
     store
-        .mark_collected(shard, vec![MediaFile { id, place: HERE }])
+        .mark_collected(shard, vec![MediaFile { id, location: HERE }])
         .await
         .unwrap();
     // Only the last sequence number remains.
@@ -278,7 +278,7 @@ async fn a_deleted_event_of_a_person_does_not_come_back_unless_its_device_is_new
     let late = vec![part("e", 1), picture("e", world.clock.shared(), 1)];
     let written = world.write("a", late).await;
     assert_eq!(written.outcomes, [Outcome::Unchanged; 2]);
-    assert!(written.held.is_empty());
+    assert!(written.referenced.is_empty());
     world.clock.advance(Duration::from_secs(1));
     world
         .router
@@ -363,7 +363,7 @@ async fn row_and_rpc_encodings_are_stable() {
         }),
         EventRequest::Garbage(ListGarbage {
             shards: vec![shard],
-            place: MediaLocation::Bucket,
+            location: MediaLocation::Bucket,
         }),
     ]);
 
@@ -401,12 +401,12 @@ async fn a_replacement_releases_the_old_file_and_applies_only_once() {
     let with = |part: &EventPart, event| {
         let attachments = part.attachments.clone();
         vec![Replacement {
-            event,
-            old,
+            event_number: event,
+            old_file: old,
             attachments,
         }]
     };
-    let shard = store.shard_of(&a);
+    let shard = store.device_shard(&a);
     for (part, held) in [
         (&second, vec![new.id]),
         (&second, vec![new.id]),
@@ -416,7 +416,7 @@ async fn a_replacement_releases_the_old_file_and_applies_only_once() {
         assert_eq!(replaced.await.unwrap(), held);
     }
     let after = store.get(&a, &first.id).await.unwrap().unwrap();
-    assert_eq!((&after.known, after.revision), (&second, before.revision));
+    assert_eq!((&after.merged, after.revision), (&second, before.revision));
     assert_eq!(store.garbage(HERE).await.unwrap()[&shard], [old.id]);
 
     let (shard, replacements) = (ShardId(4), with(&second, 5));

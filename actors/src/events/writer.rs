@@ -11,7 +11,7 @@ use umbel_core::{
 use umbel_storage::table::Table;
 
 use super::{
-    rows::{self, ARRIVAL, Batch, DEVICE_COUNT, LAST, PURGE, SHARD_COUNT, key, number_in},
+    rows::{self, ARRIVAL, Batch, DEVICE_COUNT, LAST, PURGE, SHARD_COUNT, key, parse_number},
     rpc::Written,
 };
 use crate::{
@@ -51,7 +51,7 @@ impl<'a> Writer<'a> {
         let observers = common.feed.event_observers.read();
         for (before, after) in self.merged.drain(..) {
             if let Some(name) = after.newly_set_kind(before.as_ref()) {
-                let id = after.known.id.clone();
+                let id = after.merged.id.clone();
                 let name = name.to_owned();
                 let device = after.device.clone();
                 let kind = FleetEventKind::Event { id, name };
@@ -105,7 +105,7 @@ impl<'a> Writer<'a> {
         let referenced = self.referenced_files(files)?;
         Ok(Some(Written {
             outcomes,
-            held: referenced,
+            referenced,
         }))
     }
 
@@ -117,7 +117,7 @@ impl<'a> Writer<'a> {
     ) -> Result<Outcome, Refused> {
         let common = &self.shard.common;
         let batch = &mut self.batch;
-        let before = batch.named(device, &part.id)?;
+        let before = batch.event_by_id(device, &part.id)?;
         let now = common.clock.shared();
 
         if before.is_none() {
@@ -150,7 +150,9 @@ impl<'a> Writer<'a> {
         };
 
         if common.oldest_release() >= Release::V0_3 {
-            let usage = batch.usage(device)?.unwrap_or_else(|| Usage::since(number));
+            let usage = batch
+                .usage(device)?
+                .unwrap_or_else(|| Usage::from_revision(number));
             // Only the number of events and the size of the media store limit a trusted caller.
             if !caller::is_trusted()
                 && let Err(error) =
@@ -185,7 +187,7 @@ impl<'a> Writer<'a> {
                     .values()
                     .map(|attachment| attachment.file.id),
             );
-            let Some(before) = self.batch.event(replacement.event)? else {
+            let Some(before) = self.batch.event(replacement.event_number)? else {
                 continue;
             };
 
@@ -209,7 +211,7 @@ impl<'a> Writer<'a> {
         let now = self.shard.common.clock.shared();
         for number in &numbers {
             if let Some(event) = self.batch.event(*number)?
-                && event.known.person.is_some()
+                && event.merged.person.is_some()
             {
                 self.batch.put_tombstone(&event, now)?;
             }
@@ -231,7 +233,7 @@ impl<'a> Writer<'a> {
         let rows = self.batch.rows;
         let prefix = key(ARRIVAL, device, &[]);
         let arrivals = rows.scan(Table::Event, &prefix, None, REMOVALS_MAX)?;
-        let numbers = arrivals.iter().map(|(key, _)| number_in(key));
+        let numbers = arrivals.iter().map(|(key, _)| parse_number(key));
         let numbers = numbers.collect::<Result<_, _>>()?;
         self.delete(numbers).await?;
         if arrivals.len() == REMOVALS_MAX {
@@ -246,7 +248,7 @@ impl<'a> Writer<'a> {
         for file in files {
             if self
                 .batch
-                .has(Table::Media, rows::file_reference_key(file))?
+                .contains(Table::Media, rows::file_reference_key(file))?
             {
                 referenced.push(file);
             }
@@ -254,9 +256,9 @@ impl<'a> Writer<'a> {
         self.guard.ensure_term().map(|()| referenced)
     }
 
-    pub(super) async fn collected(mut self, files: Vec<MediaFile>) -> Result<(), Refused> {
+    pub(super) async fn mark_collected(mut self, files: Vec<MediaFile>) -> Result<(), Refused> {
         for file in files {
-            self.batch.delete(Table::Media, rows::garbage(file));
+            self.batch.delete(Table::Media, rows::garbage_key(file));
         }
         self.commit().await
     }

@@ -62,7 +62,7 @@ impl LocalFleet {
     }
 
     /// Attaches the fleet's observer. Only the first call has an effect.
-    pub fn observe(&self, observer: Arc<dyn Observer>) {
+    pub fn attach_observer(&self, observer: Arc<dyn Observer>) {
         if self.common.feed.observer.set(observer).is_err() {
             tracing::error!("a fleet observer is already attached");
         }

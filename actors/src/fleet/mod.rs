@@ -64,20 +64,20 @@ impl LocalFleet {
 
     /// Updates the client's last-seen time and returns its slot. `None` if it was deleted
     /// meanwhile.
-    pub(crate) fn touched_slot(&self, client: &ClientId) -> Option<Arc<Slot>> {
+    pub(crate) fn touch_slot(&self, client: &ClientId) -> Option<Arc<Slot>> {
         let slot = self.shard(client).find(client)?;
         slot.touch(self.common.clock.tick());
         Some(slot)
     }
 
     /// Opens a session.
-    pub(crate) async fn open(
+    pub(crate) async fn open_session(
         &self,
         client: &ClientId,
         connect: Connect,
         call: Option<Call>,
     ) -> Result<device::Opened, Refused> {
-        let is_retry = call.is_some_and(|call| call.again);
+        let is_retry = call.is_some_and(|call| call.is_retry);
         if !is_retry && self.exceeds_takeover_limit(client, &connect) {
             self.common.meters.refused(Refused::Overloaded);
             return Err(Refused::Overloaded);
@@ -89,7 +89,7 @@ impl LocalFleet {
             Some(_) => self.common.config.connect_timeout / 3,
             None => QUEUE_TIMEOUT,
         };
-        let Some(_permit) = self.common.connects.acquire(timeout).await else {
+        let Some(_permit) = self.common.connect_window.acquire(timeout).await else {
             return Err(self.common.reject_connect());
         };
         self.check_session_limit(client, &connect)?;
@@ -113,7 +113,7 @@ impl LocalFleet {
             return Ok(());
         }
 
-        let view = self.client(client)?;
+        let view = self.client_view(client)?;
         let session = view.as_ref().and_then(|view| view.record.session.as_ref());
         if session.is_some_and(|session| session.durable) {
             return Ok(());
@@ -158,7 +158,7 @@ impl LocalFleet {
         let verb = request.verb;
         let get_request = (verb == shadow::Verb::Get).then(|| request.clone());
         if let Some(get_request) = &get_request
-            && self.shard(&client).in_doubt.has(&client)
+            && self.shard(&client).in_doubt.contains(&client)
         {
             return self.stored_shadow(device, get_request).await;
         }
@@ -218,19 +218,19 @@ impl LocalFleet {
     }
 
     /// Reads a device or app without waking its actor.
-    pub fn client(&self, client: &ClientId) -> Result<Option<DeviceView>, Refused> {
+    pub fn client_view(&self, client: &ClientId) -> Result<Option<DeviceView>, Refused> {
         query::device(self.shard(client), client)
     }
 
     /// Lists a page of a device's shadow names without waking its actor.
-    pub(crate) fn list_named(
+    pub(crate) fn list_named_shadows(
         &self,
         device: &DeviceId,
         after: Option<&ShadowName>,
         limit: usize,
     ) -> Result<NamedPage, Refused> {
         let client = ClientId::from(device.clone());
-        query::named(self.shard(&client), &client, after, limit)
+        query::named_shadows(self.shard(&client), &client, after, limit)
     }
 
     /// Releases a device from quarantine. Returns `false` if it was not quarantined.

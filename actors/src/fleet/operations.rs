@@ -46,7 +46,7 @@ impl LocalFleet {
     }
 
     /// Checks connects that a gateway abandoned. Returns the clients that are resolved.
-    pub(crate) async fn review(
+    pub(crate) async fn review_connects(
         &self,
         shard: ShardId,
         gateway: NodeId,
@@ -87,7 +87,11 @@ impl LocalFleet {
 
     /// Marks a connection as lost. Its client is stale until it reconnects or its grace period
     /// ends.
-    pub(crate) async fn lost(&self, client: &ClientId, epoch: SessionEpoch) -> Result<(), Refused> {
+    pub(crate) async fn mark_connection_lost(
+        &self,
+        client: &ClientId,
+        epoch: SessionEpoch,
+    ) -> Result<(), Refused> {
         let work = Work::Input(Box::new(Input::GatewayLost { epoch }));
         let reply = self.call_actor(client, CommandKind::Disconnect, work, None);
         reply.await.map(|_reply| ())
@@ -100,7 +104,7 @@ impl LocalFleet {
     }
 
     /// Updates last-seen times from a gateway's report, given as milliseconds ago.
-    pub(crate) fn touched(&self, clients: Vec<(ClientId, u32)>) {
+    pub(crate) fn record_activity(&self, clients: Vec<(ClientId, u32)>) {
         let now = self.common.clock.tick();
         for (client, age_millis) in clients {
             if let Some(slot) = self.shard(&client).find(&client) {
@@ -173,7 +177,7 @@ impl LocalFleet {
 
     /// The epoch of a client's last connection, if this node owns the client and knows it.
     pub(crate) fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
-        let view = self.client(client).ok()??;
+        let view = self.client_view(client).ok()??;
         Some(view.record.epoch)
     }
 
@@ -185,7 +189,10 @@ impl LocalFleet {
     }
 
     /// Returns the given shards, if this node owns all of them.
-    pub(crate) fn owned(&self, shards: &[ShardId]) -> Result<Vec<Arc<Shard>>, Refused> {
+    pub(crate) fn require_owned_shards(
+        &self,
+        shards: &[ShardId],
+    ) -> Result<Vec<Arc<Shard>>, Refused> {
         shards
             .iter()
             .map(|id| {
@@ -203,7 +210,7 @@ impl LocalFleet {
         shards: &[ShardId],
         read: impl FnOnce(&[Arc<Shard>]) -> Result<T, Refused> + Send + 'static,
     ) -> Result<T, Refused> {
-        let shards = self.owned(shards)?;
+        let shards = self.require_owned_shards(shards)?;
         let read = move || {
             let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
             let value = read(&shards)?;

@@ -56,7 +56,7 @@ impl Rpc for ShadowCall {
     }
 
     fn mark_retry(&mut self) {
-        self.call.again = true;
+        self.call.is_retry = true;
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
@@ -125,7 +125,7 @@ impl Rpc for EditDevice {
     }
 
     fn mark_retry(&mut self) {
-        self.call.again = true;
+        self.call.is_retry = true;
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
@@ -164,7 +164,7 @@ impl Rpc for GetClient {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(fleet.client(&self.client)?.map(Box::new))
+        Ok(fleet.client_view(&self.client)?.map(Box::new))
     }
 }
 
@@ -212,7 +212,7 @@ impl Rpc for ListNamedShadows {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.list_named(&self.device, self.after.as_ref(), self.limit as usize)
+        fleet.list_named_shadows(&self.device, self.after.as_ref(), self.limit as usize)
     }
 }
 

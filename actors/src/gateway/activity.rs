@@ -87,7 +87,7 @@ impl LastActivity {
     }
 
     /// Returns the time of the last activity, unless an earlier call already returned it.
-    pub(crate) fn take(&self) -> Option<Tick> {
+    pub(crate) fn take_unreported(&self) -> Option<Tick> {
         let last_seen = self.last_seen.load(Ordering::Relaxed);
         // A single reader scans all connections in sequence. An atomic swap would stall on each
         // memory access before the next could start.
@@ -121,7 +121,7 @@ async fn report(inner: &Inner) {
         let take_activity = || inner.gateway.take_activity(shard.id, now);
         match inner.find_route(shard) {
             // Covers clients that connected while another node was the owner.
-            Route::Local if shard.term().is_ok() => inner.fleet.touched(take_activity()),
+            Route::Local if shard.term().is_ok() => inner.fleet.record_activity(take_activity()),
             Route::Remote(owner) => unsent
                 .entry(owner.node)
                 .or_default()

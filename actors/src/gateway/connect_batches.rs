@@ -54,7 +54,7 @@ impl Rpc for OpenSessions {
 
 impl Inner {
     pub(crate) fn has_connect_backlog(&self) -> bool {
-        self.fleet.common.connects.has_waiters() || self.connect_limiter.is_congested()
+        self.fleet.common.connect_window.has_waiters() || self.connect_limiter.is_congested()
     }
 
     /// A connect with little time left cannot wait for the slowest one of a batch. A request with a

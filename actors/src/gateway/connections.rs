@@ -33,7 +33,7 @@ struct TransientState {
     pending_connects: u32,
     /// Pending connects up to this epoch must fail, because the gateway reported to an owner that it does
     /// not hold them.
-    disclaimed: SessionEpoch,
+    fenced_epoch: SessionEpoch,
     /// An abandoned connect with an unknown outcome.
     abandoned: Option<AbandonedConnect>,
 }
@@ -69,7 +69,7 @@ impl Clients {
     }
 
     /// Updates a client's transient state and removes the entry if it becomes empty.
-    fn change(&mut self, client: &ClientId, change: impl FnOnce(&mut TransientState)) {
+    fn update_transient(&mut self, client: &ClientId, change: impl FnOnce(&mut TransientState)) {
         let Some(entry) = self.transient.get_mut(client) else {
             return;
         };
@@ -211,7 +211,12 @@ impl Gateway {
     }
 
     /// Whether the connection with exactly this epoch is open.
-    pub(crate) fn holds(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) -> bool {
+    pub(crate) fn has_connection(
+        &self,
+        shard: ShardId,
+        client: &ClientId,
+        epoch: SessionEpoch,
+    ) -> bool {
         self.clients(shard).lock().epoch(client) == Some(epoch)
     }
 
@@ -239,9 +244,9 @@ impl Gateway {
         if let Some(entry) = clients.transient.get_mut(client)
             && entry.pending_connects > 0
         {
-            entry.disclaimed = entry.disclaimed.max(epoch);
+            entry.fenced_epoch = entry.fenced_epoch.max(epoch);
         }
-        HoldStatus::Not
+        HoldStatus::NotHeld
     }
 
     /// Returns the abandoned connects that are due for review. Each is reviewed at once, and again
@@ -273,18 +278,20 @@ impl Gateway {
         requested_at: Instant,
         abandon_expiry: Duration,
     ) {
-        self.clients(shard).lock().change(client, |entry| {
-            if let Some(abandoned) = entry
-                .abandoned
-                .as_mut()
-                .filter(|abandoned| abandoned.abandoned_at <= requested_at)
-            {
-                abandoned.is_reviewed = true;
-                if abandoned.has_expired(requested_at, abandon_expiry) {
-                    entry.abandoned = None;
+        self.clients(shard)
+            .lock()
+            .update_transient(client, |entry| {
+                if let Some(abandoned) = entry
+                    .abandoned
+                    .as_mut()
+                    .filter(|abandoned| abandoned.abandoned_at <= requested_at)
+                {
+                    abandoned.is_reviewed = true;
+                    if abandoned.has_expired(requested_at, abandon_expiry) {
+                        entry.abandoned = None;
+                    }
                 }
-            }
-        });
+            });
     }
 
     /// Whether the client has an open connection or transient state, such as a pending connect.
@@ -358,7 +365,7 @@ impl Gateway {
             .connections
             .iter()
             .filter_map(|(client, (_, last_activity))| {
-                let last_seen = last_activity.take()?;
+                let last_seen = last_activity.take_unreported()?;
                 let age_millis = (now - last_seen).as_millis();
                 Some((
                     client.clone(),
@@ -397,14 +404,14 @@ impl ConnectGuard<'_> {
     ) -> Result<Arc<LastActivity>, ConnectionNotHeld> {
         let mut clients = self.clients.lock();
         let entry = clients.entry(self.client);
-        if epoch <= entry.disclaimed {
+        if epoch <= entry.fenced_epoch {
             return Err(ConnectionNotHeld);
         }
 
         let last_activity = Arc::new(LastActivity::default());
         // The connect already counts as activity at the owner.
         last_activity.touch(now);
-        last_activity.take();
+        last_activity.take_unreported();
 
         entry.abandoned = None;
         clients.clear_disconnect(self.client, SessionEpoch(epoch.0.saturating_sub(1)));
@@ -446,10 +453,10 @@ impl AbandonedConnect {
 
 impl Drop for ConnectGuard<'_> {
     fn drop(&mut self) {
-        self.clients.lock().change(self.client, |entry| {
+        self.clients.lock().update_transient(self.client, |entry| {
             entry.pending_connects = entry.pending_connects.saturating_sub(1);
             if entry.pending_connects == 0 {
-                entry.disclaimed = SessionEpoch::default();
+                entry.fenced_epoch = SessionEpoch::default();
             }
         });
     }

@@ -41,7 +41,7 @@ impl Gateways for Inner {
         Box::pin(async move {
             let shard = self.fleet.shard(client).id;
             let status = self.gateway.hold_status(shard, client, epoch);
-            if status == HoldStatus::Not
+            if status == HoldStatus::NotHeld
                 && self.gateway.is_abandoned(shard, client)
                 && self.nodes.oldest_release() >= Release::V0_4
             {
@@ -107,13 +107,13 @@ impl FleetRouter {
             .abandon(Instant::now());
         if is_tracked {
             inner.gateway.remove_connection(shard, client, epoch);
-            review(inner, shard, vec![client.clone()]).await;
+            request_connect_review(inner, shard, vec![client.clone()]).await;
         }
     }
 }
 
 /// Asks the owner to review connects that this node abandoned.
-pub(crate) async fn review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
+pub(crate) async fn request_connect_review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
     let requested_at = Instant::now();
     let abandon_expiry = inner.timing.abandon_expiry;
     let request = ReviewConnects { shard, clients };

@@ -434,7 +434,7 @@ impl Reconciler {
             self.reviewing.insert(shard);
             let inner = Arc::clone(&self.inner);
             self.tasks.spawn(async move {
-                held_connections::review(&inner, shard, clients).await;
+                held_connections::request_connect_review(&inner, shard, clients).await;
                 TaskOutcome::Reviewed(shard)
             });
         }
@@ -486,7 +486,7 @@ async fn send_disconnects(
 ) -> bool {
     let request = RecordDisconnects {
         shard,
-        ends: disconnects.clone(),
+        disconnects: disconnects.clone(),
     };
     let Ok(recorded) = inner.call(request).await else {
         return false;

@@ -46,7 +46,7 @@ pub(crate) async fn reconcile_shard(
         }
     }
 
-    let round = inner.next_number.fetch_add(1, Ordering::Relaxed);
+    let round = inner.next_request_number.fetch_add(1, Ordering::Relaxed);
     let empty_chunk = || Resync {
         shard,
         term: owner.term,
@@ -55,8 +55,8 @@ pub(crate) async fn reconcile_shard(
         is_first: true,
         is_last: false,
         connected: Vec::new(),
-        opening: Vec::new(),
-        ended: Vec::new(),
+        connecting: Vec::new(),
+        disconnects: Vec::new(),
     };
 
     // An empty chunk opens the owner's sweep before the list is read. Otherwise a connect could
@@ -68,16 +68,16 @@ pub(crate) async fn reconcile_shard(
 
     let mut connections = inner.gateway.connections(shard);
     let mut connected = connections.connected.chunks(CHUNK_SIZE);
-    let mut ended = connections.disconnects.chunks(CHUNK_SIZE);
-    let chunk_count = connected.len().max(ended.len()).max(1);
+    let mut disconnects = connections.disconnects.chunks(CHUNK_SIZE);
+    let chunk_count = connected.len().max(disconnects.len()).max(1);
 
     for index in 0..chunk_count {
         let chunk = Resync {
             is_first: false,
             is_last: index + 1 == chunk_count,
             connected: connected.next().unwrap_or_default().to_vec(),
-            opening: std::mem::take(&mut connections.connecting),
-            ended: ended.next().unwrap_or_default().to_vec(),
+            connecting: std::mem::take(&mut connections.connecting),
+            disconnects: disconnects.next().unwrap_or_default().to_vec(),
             ..empty_chunk()
         };
         if !reconcile_chunk(inner, owner.node, chunk).await {
@@ -95,14 +95,14 @@ fn build_summary(inner: &Inner, shard: ShardId, owner: Owner) -> Option<Box<Comp
         return None;
     }
 
-    let (digest, unsettled) = inner.gateway.summary(shard);
-    (unsettled.len() <= CHUNK_SIZE).then(|| {
+    let (digest, excluded_clients) = inner.gateway.summary(shard);
+    (excluded_clients.len() <= CHUNK_SIZE).then(|| {
         Box::new(CompareDigest {
             shard,
             term: owner.term,
             boot: inner.boot,
-            open: digest,
-            unsettled,
+            digest,
+            excluded_clients,
         })
     })
 }
@@ -123,14 +123,14 @@ async fn call_owner<R: WireRequest>(
 /// Sends one chunk to the owner. Returns `true` if the owner accepted it.
 async fn reconcile_chunk(inner: &Arc<Inner>, owner: NodeId, chunk: Resync) -> bool {
     let shard = chunk.shard;
-    let disconnects = chunk.ended.clone();
+    let disconnects = chunk.disconnects.clone();
     let response = call_owner(inner, owner, Box::new(chunk)).await;
     let Ok(Ok(resynced)) = response else {
         debug!(%shard, ?response, "the owner did not reconcile connections");
         return false;
     };
     clear_recorded(inner, shard, &disconnects, &resynced.recorded);
-    for stale in &resynced.over {
+    for stale in &resynced.stale_connections {
         evict_obsolete(inner, shard, stale);
     }
     !resynced.is_incomplete
@@ -138,10 +138,13 @@ async fn reconcile_chunk(inner: &Arc<Inner>, owner: NodeId, chunk: Resync) -> bo
 
 /// Closes a connection that its owner reports as obsolete.
 fn evict_obsolete(inner: &Inner, shard: ShardId, stale: &StaleConnection) {
-    if !inner.gateway.holds(shard, &stale.client, stale.epoch) {
+    if !inner
+        .gateway
+        .has_connection(shard, &stale.client, stale.epoch)
+    {
         return;
     }
-    let reason = if stale.by_newer {
+    let reason = if stale.taken_over {
         EvictReason::TakenOver
     } else {
         EvictReason::Administrative

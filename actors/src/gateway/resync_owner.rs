@@ -36,11 +36,13 @@ pub(crate) fn digest_matches(
         return Ok(false);
     }
 
-    let unsettled = summary.unsettled.iter();
-    let unsettled: Vec<_> = unsettled.filter_map(|client| shard.find(client)).collect();
-    let excluded = unsettled.iter().map(|slot| slot.client_entry());
+    let excluded_clients = summary.excluded_clients.iter();
+    let excluded_clients: Vec<_> = excluded_clients
+        .filter_map(|client| shard.find(client))
+        .collect();
+    let excluded = excluded_clients.iter().map(|slot| slot.client_entry());
     let incarnation_id = shard.common.incarnations.intern(incarnation);
-    let is_match = shard.gateway_counts.digest(incarnation_id, excluded) == summary.open;
+    let is_match = shard.gateway_counts.digest(incarnation_id, excluded) == summary.digest;
 
     shard.ensure_term(summary.term)?;
     if is_match {
@@ -79,7 +81,7 @@ pub(super) async fn compare(
     };
     sweep.prolong(deadline);
 
-    for client in &chunk.opening {
+    for client in &chunk.connecting {
         shard.sweeps.confirm(incarnation, client);
     }
     for (client, epoch) in chunk.connected {
@@ -87,19 +89,19 @@ pub(super) async fn compare(
             continue;
         }
         shard.sweeps.confirm(incarnation, &client);
-        match verdict(shard, &client, epoch)? {
+        match recorded_state(shard, &client, epoch)? {
             RecordedState::Current => {},
             RecordedState::MarkedLost => {
                 response.is_incomplete |= !confirm_alive(shard, &client, epoch);
             },
-            RecordedState::Ended { by_newer } => response.over.push(StaleConnection {
+            RecordedState::Ended { by_newer } => response.stale_connections.push(StaleConnection {
                 client,
                 epoch,
-                by_newer,
+                taken_over: by_newer,
             }),
         }
     }
-    response.recorded = fleet.record_disconnects(shard.id, chunk.ended).await;
+    response.recorded = fleet.record_disconnects(shard.id, chunk.disconnects).await;
 
     // Only a node that is still the owner after reading may declare a connection ended.
     shard.ensure_term(term)?;
@@ -119,7 +121,7 @@ enum RecordedState {
     },
 }
 
-fn verdict(
+fn recorded_state(
     shard: &Shard,
     client: &ClientId,
     epoch: SessionEpoch,
@@ -154,6 +156,6 @@ fn is_marked_lost(record: &DeviceRecord) -> bool {
 
 /// Reports to the state machine that a connection is alive. Returns `false` if the actor is busy.
 fn confirm_alive(shard: &Arc<Shard>, client: &ClientId, epoch: SessionEpoch) -> bool {
-    let work = Work::Input(Box::new(Input::Heard { epoch }));
+    let work = Work::Input(Box::new(Input::Activity { epoch }));
     shard.send(client, CommandKind::Timer, work).is_ok()
 }

@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResyncResponse {
     /// Connections that the gateway must close.
-    pub over: Vec<StaleConnection>,
+    pub stale_connections: Vec<StaleConnection>,
     /// Clients whose disconnect is now recorded.
     pub recorded: Vec<ClientId>,
     /// The owner could not process everything. The gateway must start over later.
@@ -30,7 +30,7 @@ pub struct StaleConnection {
     pub client: ClientId,
     pub epoch: SessionEpoch,
     /// A newer connection took over, elsewhere or here.
-    pub by_newer: bool,
+    pub taken_over: bool,
 }
 
 /// A gateway's response about a connection that is recorded for it.
@@ -39,7 +39,7 @@ pub enum HoldStatus {
     /// The gateway holds the connection.
     Held,
     /// The gateway does not hold it and never will.
-    Not,
+    NotHeld,
     /// The connection ended, and the owner has not recorded that yet.
     Ended(Disconnect),
     /// Like `Not`, and the gateway never accepted the connect. Since release 0.4.
@@ -53,7 +53,7 @@ pub struct OpenSession {
     pub client: ClientId,
     pub connect: Connect,
     /// The previous connection's disconnect, which the owner may not have recorded yet.
-    pub ended: Option<Disconnect>,
+    pub previous_disconnect: Option<Disconnect>,
 }
 
 impl Rpc for OpenSession {
@@ -68,17 +68,17 @@ impl Rpc for OpenSession {
     }
 
     fn mark_retry(&mut self) {
-        self.call.again = true;
+        self.call.is_retry = true;
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        if let Some(disconnect) = self.ended {
+        if let Some(disconnect) = self.previous_disconnect {
             fleet.record_disconnect(&self.client, disconnect).await?;
         }
         let opened = fleet
-            .open(&self.client, self.connect, Some(self.call))
+            .open_session(&self.client, self.connect, Some(self.call))
             .await?;
-        fleet.touched_slot(&self.client);
+        fleet.touch_slot(&self.client);
         Ok(opened)
     }
 }
@@ -87,7 +87,7 @@ impl Rpc for OpenSession {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDisconnects {
     pub shard: ShardId,
-    pub ends: Vec<(ClientId, Disconnect)>,
+    pub disconnects: Vec<(ClientId, Disconnect)>,
 }
 
 impl Rpc for RecordDisconnects {
@@ -98,7 +98,7 @@ impl Rpc for RecordDisconnects {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(fleet.record_disconnects(self.shard, self.ends).await)
+        Ok(fleet.record_disconnects(self.shard, self.disconnects).await)
     }
 }
 
@@ -117,7 +117,7 @@ impl Rpc for MarkConnectionLost {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.lost(&self.client, self.epoch).await
+        fleet.mark_connection_lost(&self.client, self.epoch).await
     }
 }
 
@@ -131,7 +131,7 @@ impl Rpc for RecordActivity {
     type Reply = ();
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.touched(self.clients);
+        fleet.record_activity(self.clients);
         Ok(())
     }
 }
@@ -154,9 +154,9 @@ pub struct Resync {
     /// Open connections.
     pub connected: Vec<(ClientId, SessionEpoch)>,
     /// Clients whose connection is being opened.
-    pub opening: Vec<ClientId>,
+    pub connecting: Vec<ClientId>,
     /// Disconnects that the owner may not have recorded.
-    pub ended: Vec<(ClientId, Disconnect)>,
+    pub disconnects: Vec<(ClientId, Disconnect)>,
 }
 
 impl Rpc for Resync {
@@ -181,10 +181,10 @@ pub struct CompareDigest {
     /// The gateway's boot.
     pub boot: u64,
     /// Digest of all open connections.
-    pub open: Digest,
+    pub digest: Digest,
     /// Clients excluded from the digest because their connect is pending or abandoned, or their
     /// disconnect is unrecorded. The gateway reports them separately. No duplicates.
-    pub unsettled: Vec<ClientId>,
+    pub excluded_clients: Vec<ClientId>,
 }
 
 /// Whether the owner's records have the gateway's digest.
@@ -235,7 +235,7 @@ impl Rpc for ReviewConnects {
     }
 
     async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(fleet.review(self.shard, from, self.clients).await)
+        Ok(fleet.review_connects(self.shard, from, self.clients).await)
     }
 }
 

@@ -194,9 +194,9 @@ impl FleetRouter {
         waited: Duration,
     ) -> PublishTurn {
         let limiter = if client.as_str() == device.as_str() {
-            &self.0.device_shadows
+            &self.0.device_shadow_limiter
         } else {
-            &self.0.app_shadows
+            &self.0.app_shadow_limiter
         };
         let shard = self.0.fleet.shard_of_key(device.as_str()).id;
         if let Some(permit) = limiter.window(shard).try_acquire() {

@@ -53,7 +53,7 @@ impl FleetRouter {
                 let request = RecordHeartbeat {
                     device,
                     heartbeat,
-                    json: payload,
+                    payload,
                 };
                 inner.forward_heartbeat(owner.node, request).await
             },

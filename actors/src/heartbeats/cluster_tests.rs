@@ -173,13 +173,13 @@ fn heartbeat_rpc_encoding_is_stable() {
     let heartbeat = Heartbeat {
         principal: "p".to_owned(),
         ip: "i".to_owned(),
-        speaker: HeartbeatSender::Itself,
+        sender: HeartbeatSender::Itself,
     };
     let requests = [
         HeartbeatRequest::Record(RecordHeartbeat {
             device: device("d"),
             heartbeat,
-            json: Some("{}".to_owned()),
+            payload: Some("{}".to_owned()),
         }),
         HeartbeatRequest::GetLast(GetLastHeartbeat {
             device: device("d"),
@@ -188,19 +188,19 @@ fn heartbeat_rpc_encoding_is_stable() {
             device: device("d"),
             announcement: umbel_core::device::Announcement {
                 is_online: true,
-                through: Some(umbel_core::ids::SessionEpoch(5)),
+                connection_epoch: Some(umbel_core::ids::SessionEpoch(5)),
             },
         }),
     ];
 
     let configuration = Configuration {
         version: Some("v1".to_owned()),
-        is_waiting: true,
+        has_pending_change: true,
     };
     let responses = [
         HeartbeatResponse::Recorded(Some(HeartbeatAck {
             configuration,
-            is_unkept: true,
+            is_payload_dropped: true,
         })),
         HeartbeatResponse::Last(Some(HeartbeatPayload {
             at: Timestamp::from_millis(5),

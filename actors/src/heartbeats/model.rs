@@ -11,7 +11,8 @@ use umbel_core::time::Timestamp;
 pub struct HeartbeatAck {
     pub configuration: Configuration,
     /// The payload was dropped because the table is full.
-    pub is_unkept: bool,
+    #[serde(rename = "is_unkept")]
+    pub is_payload_dropped: bool,
 }
 
 /// The configuration status returned to a device.
@@ -20,7 +21,8 @@ pub struct Configuration {
     /// The desired version.
     pub version: Option<String>,
     /// The device has a change left to apply.
-    pub is_waiting: bool,
+    #[serde(rename = "is_waiting")]
+    pub has_pending_change: bool,
 }
 
 /// The payload of a device's last heartbeat.

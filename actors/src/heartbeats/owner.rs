@@ -33,7 +33,7 @@ impl LocalFleet {
             let work = Work::Input(Box::new(Input::Heartbeat(heartbeat)));
             let reply = self.call_actor(&client, CommandKind::Connect, work, None);
             match reply.await? {
-                Some(Reply::Done) => drop(self.touched_slot(&client)),
+                Some(Reply::Done) => drop(self.touch_slot(&client)),
                 Some(Reply::NotFound) => return Ok(None),
                 Some(Reply::NotListed) => return Err(Refused::NotListed),
                 other => return Err(unexpected(&client, other.as_ref())),
@@ -47,7 +47,7 @@ impl LocalFleet {
                 .last_heartbeats
                 .get(&client)
                 .map(|payload| payload.json);
-            let health = Health::change(previous.as_deref(), &body);
+            let health = Health::if_changed(previous.as_deref(), &body);
             let payload = HeartbeatPayload {
                 at: now,
                 json: body,
@@ -70,7 +70,7 @@ impl LocalFleet {
         shard.ensure_term_for(&client, term)?;
         Ok(Some(HeartbeatAck {
             configuration,
-            is_unkept: is_dropped,
+            is_payload_dropped: is_dropped,
         }))
     }
 

@@ -46,7 +46,7 @@ pub struct RecordHeartbeat {
     /// The sender's identity and origin.
     pub heartbeat: Heartbeat,
     /// The optional payload, a JSON object.
-    pub json: Option<String>,
+    pub payload: Option<String>,
 }
 
 impl Rpc for RecordHeartbeat {
@@ -59,7 +59,7 @@ impl Rpc for RecordHeartbeat {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         fleet
-            .heartbeat(&self.device, self.heartbeat, self.json)
+            .heartbeat(&self.device, self.heartbeat, self.payload)
             .await
     }
 }

@@ -18,7 +18,7 @@ const DISCONNECTED: &str = "$aws/events/presence/disconnected/d";
 
 pub(crate) fn device_heartbeat() -> Heartbeat {
     Heartbeat {
-        speaker: HeartbeatSender::Itself,
+        sender: HeartbeatSender::Itself,
         ..Heartbeat::default()
     }
 }
@@ -133,7 +133,7 @@ async fn the_heartbeat_payload_is_kept_until_the_device_is_deleted() {
     config.last_heartbeats_max = 1;
     let world = Fixture::new(config).await;
 
-    assert!(!beat(&world, Some(r#"{"cpu":1}"#)).await.is_unkept);
+    assert!(!beat(&world, Some(r#"{"cpu":1}"#)).await.is_payload_dropped);
     beat(&world, None).await;
     let payload = HeartbeatPayload {
         at: world.clock.wall(),
@@ -147,12 +147,12 @@ async fn the_heartbeat_payload_is_kept_until_the_device_is_deleted() {
         .router
         .heartbeat(&device("e"), device_heartbeat(), json)
         .await;
-    assert!(other.expect("noted").expect("a device").is_unkept);
+    assert!(other.expect("noted").expect("a device").is_payload_dropped);
 
     let deleted = world.router.delete_device(&device("d"), None).await;
     deleted.expect("deleted");
     assert_eq!(last("d").await, Ok(None));
-    assert!(!beat(&world, Some("{}")).await.is_unkept);
+    assert!(!beat(&world, Some("{}")).await.is_payload_dropped);
 }
 
 #[tokio::test]
@@ -161,7 +161,7 @@ async fn a_heartbeat_returns_the_configuration_status() {
     assert_eq!(beat(&world, None).await, HeartbeatAck::default());
     let configured = |version: &str, is_waiting| Configuration {
         version: Some(version.to_owned()),
-        is_waiting,
+        has_pending_change: is_waiting,
     };
     for (section, is_waiting) in [("desired", true), ("reported", false)] {
         let body = format!(r#"{{"state":{{"{section}":{{"version":"v2.3"}}}}}}"#);
@@ -178,7 +178,7 @@ async fn a_third_party_heartbeat_requires_a_registered_device() {
     let id = device("d");
     let of_others = || world.router.heartbeat(&id, Heartbeat::default(), None);
     assert_eq!(of_others().await, Ok(None));
-    assert_eq!(world.router.local().client(&client("d")), Ok(None));
+    assert_eq!(world.router.local().client_view(&client("d")), Ok(None));
     // A shadow alone does not register a device.
     let shadow = world.shadow(
         "d",

@@ -52,7 +52,7 @@ impl KvStore {
 
     /// Compare-and-swap: stores `value` with the expiry time `expires_at` if the current value is
     /// `expected`. Returns the resulting value.
-    pub async fn swap(
+    pub async fn compare_and_swap(
         &self,
         key: &str,
         expected: Option<String>,
@@ -63,7 +63,7 @@ impl KvStore {
             key: key.to_owned(),
             expected,
             value,
-            until: expires_at,
+            expires_at,
         };
         self.0.0.call(request).await
     }

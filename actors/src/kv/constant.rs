@@ -20,7 +20,9 @@ impl KvStore {
         outcome?;
 
         // One key decides between concurrent proposals.
-        let value = self.swap(key, None, proposed, Self::FOREVER).await?;
+        let value = self
+            .compare_and_swap(key, None, proposed, Self::FOREVER)
+            .await?;
         value.ok_or(Refused::Unknown)
     }
 
@@ -29,9 +31,9 @@ impl KvStore {
         let mut outcome = Ok(());
         for copy in self.copy_keys(key) {
             let result = self
-                .swap(&copy, None, value.to_owned(), Self::FOREVER)
+                .compare_and_swap(&copy, None, value.to_owned(), Self::FOREVER)
                 .await;
-            outcome = outcome.and(result.map(drop));
+            outcome = outcome.and_then(|()| result.map(drop));
         }
         outcome
     }

@@ -21,7 +21,8 @@ const SWEPT_MAX: usize = 8;
 #[derive(Serialize, Deserialize)]
 struct Row {
     value: String,
-    until: Timestamp,
+    #[serde(rename = "until")]
+    expires_at: Timestamp,
 }
 
 pub(super) fn get(shard: &Shard, key: &str) -> Result<Option<String>, Refused> {
@@ -29,7 +30,9 @@ pub(super) fn get(shard: &Shard, key: &str) -> Result<Option<String>, Refused> {
     let now = shard.common.clock.shared();
     let stored = read(shard.rows(), key)?;
     shard.ensure_term(term)?;
-    Ok(stored.filter(|row| row.until > now).map(|row| row.value))
+    Ok(stored
+        .filter(|row| row.expires_at > now)
+        .map(|row| row.value))
 }
 
 /// Returns the value that the key has afterwards.
@@ -38,14 +41,16 @@ pub(super) async fn swap(shard: &Shard, request: SwapValue) -> Result<Option<Str
         key,
         expected,
         value,
-        until: expires_at,
+        expires_at,
     } = request;
 
     let mut guard = shard.kv.lock(shard).await?;
     let now = shard.common.clock.shared();
     let stored = read(shard.rows(), &key)?;
-    let old_expiry = stored.as_ref().map(|row| row.until);
-    let current = stored.filter(|row| row.until > now).map(|row| row.value);
+    let old_expiry = stored.as_ref().map(|row| row.expires_at);
+    let current = stored
+        .filter(|row| row.expires_at > now)
+        .map(|row| row.value);
     if current != expected {
         return guard.ensure_term().map(|()| current);
     }
@@ -77,23 +82,17 @@ impl KvStore {
 }
 
 fn read(rows: Rows<'_>, key: &str) -> Result<Option<Row>, Refused> {
-    let bytes = rows.get(Table::Kv, &by_key(key.as_bytes()))?;
+    let bytes = rows.get(Table::Kv, &value_key(key.as_bytes()))?;
     let row = bytes.map(|bytes| codec::decode(FORMAT, &bytes)).transpose();
     row.map_err(|error| rows.unreadable(&error))
 }
 
 pub(crate) fn rows(key: &str, value: &str, expires_at: Timestamp) -> Result<[Write; 2], Refused> {
     let value = value.to_owned();
-    let row = codec::encode(
-        FORMAT,
-        &Row {
-            value,
-            until: expires_at,
-        },
-    );
+    let row = codec::encode(FORMAT, &Row { value, expires_at });
     let row = row.map_err(|_too_large| Refused::TooLarge)?;
     Ok([
-        Write::put(Table::Kv, by_key(key.as_bytes()), row),
+        Write::put(Table::Kv, value_key(key.as_bytes()), row),
         Write::put(Table::Kv, expiry_key(expires_at, key), Vec::new()),
     ])
 }
@@ -107,14 +106,14 @@ fn delete_expired(rows: Rows<'_>, now: Timestamp) -> Result<Vec<Write>, Refused>
         .take_while(|(index_key, _)| *index_key < bound);
     let keys = expired.flat_map(|(index_key, _)| {
         [
-            by_key(index_key.get(bound.len()..).unwrap_or_default()),
+            value_key(index_key.get(bound.len()..).unwrap_or_default()),
             index_key,
         ]
     });
     Ok(keys.map(|key| Write::delete(Table::Kv, key)).collect())
 }
 
-fn by_key(key: &[u8]) -> Vec<u8> {
+fn value_key(key: &[u8]) -> Vec<u8> {
     [&[BY_KEY], key].concat()
 }
 

@@ -42,7 +42,7 @@ pub struct SwapValue {
     pub expected: Option<String>,
     pub value: String,
     /// Expiry time of the new value.
-    pub until: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 impl Rpc for SwapValue {

@@ -28,9 +28,17 @@ async fn the_first_swap_wins_on_any_node() {
     let [one, other] = [1, 2].map(|node| net.router(node).kv().expect("supported by this release"));
     let value = |text: &str| Ok(Some(text.to_owned()));
     assert_eq!(one.get("k").await, Ok(None));
-    assert_eq!(one.swap("k", None, "a".into(), until).await, value("a"));
-    assert_eq!(other.swap("k", None, "b".into(), until).await, value("a"));
-    let swapped = other.swap("k", Some("a".into()), "c".into(), until).await;
+    assert_eq!(
+        one.compare_and_swap("k", None, "a".into(), until).await,
+        value("a")
+    );
+    assert_eq!(
+        other.compare_and_swap("k", None, "b".into(), until).await,
+        value("a")
+    );
+    let swapped = other
+        .compare_and_swap("k", Some("a".into()), "c".into(), until)
+        .await;
     assert_eq!(swapped, value("c"));
     assert_eq!(one.get("k").await, value("c"));
 }
@@ -41,7 +49,7 @@ async fn expired_values_are_hidden_and_deleted_by_later_writes() {
     let store = net.router(1).kv().expect("supported by this release");
     for n in 0..100 {
         let (key, past) = (format!("k{n}"), Timestamp::from_millis(1));
-        let swapped = store.swap(&key, None, "a".into(), past).await;
+        let swapped = store.compare_and_swap(&key, None, "a".into(), past).await;
         swapped.expect("durable");
         assert_eq!(store.get(&key).await, Ok(None));
     }
@@ -87,7 +95,7 @@ fn row_and_rpc_encodings_are_stable() {
         key: "a".to_owned(),
         expected: None,
         value: "v".to_owned(),
-        until,
+        expires_at: until,
     });
     assert_eq!(hex(&FleetRequest::Kv(Box::new(swap))), "2001016100017605");
     let get = KvRequest::Get(GetValue {

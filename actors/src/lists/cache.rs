@@ -27,7 +27,7 @@ impl Cached {
     }
 
     /// Applies a committed edit.
-    pub(crate) fn adopt(&mut self, edit: Edit) {
+    pub(crate) fn apply_edit(&mut self, edit: Edit) {
         self.summaries.clear();
         self.manifest.apply(edit);
     }

@@ -42,7 +42,7 @@ impl Lists {
             list,
             ListOperation::Change {
                 entries,
-                again: false,
+                is_retry: false,
             },
         )
         .await
@@ -89,7 +89,7 @@ impl Lists {
         let now = self.0.local().common.clock.shared();
         let new = format!("{:x}-{:x}", now.millis(), self.0.0.new_call().id.boot);
         let store = self.0.kv()?;
-        let stored = store.swap(ISSUER_KEY, old, new, crate::KvStore::FOREVER);
+        let stored = store.compare_and_swap(ISSUER_KEY, old, new, crate::KvStore::FOREVER);
         stored.await?.ok_or(Refused::Unavailable)
     }
 

@@ -43,12 +43,12 @@ pub(super) async fn handle_list_request(
         cached
     } else {
         // A pending commit may change this list, and no version may be assigned twice.
-        writer.settle().await?;
+        writer.resolve_in_doubt().await?;
         let shard = Arc::clone(shard);
         let list = list.clone();
         let load = move || {
             let mut cached = Cached::default();
-            cached.adopt(rows::load(shard.rows(), &list)?);
+            cached.apply_edit(rows::load(shard.rows(), &list)?);
             Ok(cached)
         };
         spawn_blocking(load)
@@ -81,10 +81,9 @@ impl ListContext<'_> {
     async fn handle(&mut self, request: ListOperation) -> Result<ListResponse, Refused> {
         let manifest = self.cached.manifest();
         let response = match request {
-            ListOperation::Change {
-                entries,
-                again: is_retry,
-            } => return self.change(&entries, is_retry).await,
+            ListOperation::Change { entries, is_retry } => {
+                return self.change(&entries, is_retry).await;
+            },
             ListOperation::Sync(remote) => return self.sync(remote).await,
             ListOperation::Touch(id) => {
                 let content = manifest.get(&id).cloned();
@@ -147,7 +146,7 @@ impl ListContext<'_> {
             }
         }
 
-        let sync_writes = self.tracked(entries)?;
+        let sync_writes = self.sync_writes_for(entries)?;
         self.commit(contents, entries, sync_writes, changed).await
     }
 
@@ -184,7 +183,7 @@ impl ListContext<'_> {
             })?;
             writes.extend(sync_writes);
             self.writer.commit(writes).await?;
-            self.cached.adopt(edit);
+            self.cached.apply_edit(edit);
         }
         Ok(ListResponse::Changed(Ok(Changed { version, ..changed })))
     }

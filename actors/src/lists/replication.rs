@@ -43,7 +43,7 @@ fn entry(fields: &Content) -> Option<Entry> {
 }
 
 impl ListContext<'_> {
-    fn item(&self, id: &str) -> SyncItem {
+    fn sync_item(&self, id: &str) -> SyncItem {
         SyncItem::Entry(self.list.name.clone(), id.to_owned())
     }
 
@@ -52,7 +52,7 @@ impl ListContext<'_> {
     }
 
     /// Builds the site sync writes for a local change.
-    pub(super) fn tracked(&self, entries: &Entries) -> Result<Vec<Write>, Refused> {
+    pub(super) fn sync_writes_for(&self, entries: &Entries) -> Result<Vec<Write>, Refused> {
         let Some(link) = self.shard.sites.linked_site(Some(&self.list.site)) else {
             return Ok(Vec::new());
         };
@@ -61,7 +61,7 @@ impl ListContext<'_> {
             let fields = entry
                 .as_ref()
                 .map(|entry| content::encode_value(entry, None));
-            changes.observe(&self.item(id), fields.as_ref())?;
+            changes.observe(&self.sync_item(id), fields.as_ref())?;
         }
         Ok(changes.writes)
     }
@@ -91,7 +91,7 @@ impl ListContext<'_> {
         let mut entries = Entries::new();
         let mut count = self.cached.manifest().entries();
         for (id, remote) in remote {
-            let item = self.item(&id);
+            let item = self.sync_item(&id);
             let local = self.entry_content(&id)?;
             let Some(remote) = remote else {
                 changes.observe(&item, local.as_ref())?;
@@ -105,10 +105,12 @@ impl ListContext<'_> {
             }
 
             let mut stored = changes.load(&item)?;
-            stored.replica.observe(local.as_ref(), link.end, self.now());
+            stored
+                .replica
+                .observe(local.as_ref(), link.side, self.now());
             let has_room = local.is_some() || count < ENTRIES_MAX;
             let constraints = MergeConstraints {
-                side: link.end,
+                side: link.side,
                 now: self.now(),
                 may_write: &|_, _| has_room,
                 is_valid: &|fields| entry(fields).is_some(),

@@ -55,7 +55,7 @@ pub enum ListOperation {
         /// By id.
         entries: BTreeMap<String, Option<Entry>>,
         /// This is a retry, so the changes may have been applied.
-        again: bool,
+        is_retry: bool,
     },
     /// Gives an entry a new version, so that all devices get it again.
     Touch(String),
@@ -121,10 +121,7 @@ impl Rpc for ListCall {
     }
 
     fn mark_retry(&mut self) {
-        if let ListOperation::Change {
-            again: is_retry, ..
-        } = &mut self.operation
-        {
+        if let ListOperation::Change { is_retry, .. } = &mut self.operation {
             *is_retry = true;
         }
     }

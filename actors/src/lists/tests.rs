@@ -127,7 +127,7 @@ async fn list_row_and_rpc_encodings_are_stable() {
     let operations = [
         ListOperation::Change {
             entries: entry("a"),
-            again: true,
+            is_retry: true,
         },
         ListOperation::Touch("a".into()),
         ListOperation::Diff {

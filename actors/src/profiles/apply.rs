@@ -120,21 +120,22 @@ impl Job {
 }
 
 impl FleetRouter {
-    pub(super) async fn apply(&self, job: &Job) -> Result<(), Refused> {
+    pub(super) async fn apply_profile_job(&self, job: &Job) -> Result<(), Refused> {
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
-            let error = match caller::with_author(job.author(), Box::pin(self.attempt(job))).await {
-                Ok(()) => return Ok(()),
-                Err(JobError::Refused(error)) => error,
-                Err(JobError::Full(reason)) => {
-                    self.record_job_failure(job, &reason);
-                    return Err(Refused::StorageFull);
-                },
-                Err(JobError::Rejected(reason)) => {
-                    self.record_job_failure(job, &reason);
-                    return Ok(());
-                },
-            };
+            let error =
+                match caller::with_author(job.author(), Box::pin(self.attempt_job(job))).await {
+                    Ok(()) => return Ok(()),
+                    Err(JobError::Refused(error)) => error,
+                    Err(JobError::Full(reason)) => {
+                        self.record_job_failure(job, &reason);
+                        return Err(Refused::StorageFull);
+                    },
+                    Err(JobError::Rejected(reason)) => {
+                        self.record_job_failure(job, &reason);
+                        return Ok(());
+                    },
+                };
 
             let is_retryable = !matches!(error, Refused::Stopping | Refused::StorageFull);
             let Some(delay) = delays.next().filter(|_| is_retryable) else {
@@ -156,11 +157,13 @@ impl FleetRouter {
             Some(message) => Failure::from_message(message, reason),
             None => Failure::new(common.clock.shared(), reason),
         };
-        common.streams.failed(&job.profile.stream.name, failure);
+        common
+            .streams
+            .record_failure(&job.profile.stream.name, failure);
     }
 
-    async fn attempt(&self, job: &Job) -> Result<(), JobError> {
-        self.register(job).await?;
+    async fn attempt_job(&self, job: &Job) -> Result<(), JobError> {
+        self.register_job_device(job).await?;
         let change = self.presence_change(job).await?;
         let mut reported = job.interpretation.shadow.clone();
         if let Some(change) = change {
@@ -200,7 +203,7 @@ impl FleetRouter {
     }
 
     /// A device that another client publishes for is registered like one that sends heartbeats.
-    async fn register(&self, job: &Job) -> Result<(), JobError> {
+    async fn register_job_device(&self, job: &Job) -> Result<(), JobError> {
         let is_relayed = self.is_relayed(job);
         if is_relayed {
             self.record_relayed(job).await?;
@@ -230,7 +233,7 @@ impl FleetRouter {
         let heartbeat = Heartbeat {
             principal: publisher.map(ToString::to_string).unwrap_or_default(),
             ip: String::new(),
-            speaker: device::HeartbeatSender::Claim,
+            sender: device::HeartbeatSender::Claim,
         };
         let ack = self.heartbeat(&job.device, heartbeat, None).await?;
         let name_taken = || JobError::Rejected("an app uses this name".to_owned());

@@ -42,9 +42,9 @@ fn invoke_with_expiry(
             is_serial: false,
         },
         delivery: Delivery::UntilAnswered,
-        expires: expires_after,
+        start_timeout: expires_after,
         timeout: None,
-        by: author.to_owned(),
+        sender: author.to_owned(),
         annotations: String::new(),
     };
     Request::Invoke(id, Box::new(invocation))
@@ -147,8 +147,8 @@ impl FleetRouter {
         let desired = self.read_shadow_section(device, "desired").await?;
         let now = self.0.fleet.common.clock.shared().millis();
         let requests = profile.commands().filter_map(|(name, rule)| {
-            let stored = rule.stored(&desired);
-            let is_changed = !stored.is_empty() && stored != rule.stored(before);
+            let stored = rule.stored_values(&desired);
+            let is_changed = !stored.is_empty() && stored != rule.stored_values(before);
             let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{now:x}_{name}"))
                 .ok()
                 .filter(|_| is_changed)?;
@@ -192,7 +192,7 @@ impl FleetRouter {
         let now = self.0.fleet.common.clock.shared();
         let commands = job.interpretation.restore.iter().filter_map(|name| {
             let rule = job.profile.command(name.as_str())?;
-            let is_stored = !rule.stored(&desired).is_empty();
+            let is_stored = !rule.stored_values(&desired).is_empty();
             let parameters = rule
                 .complete(&JsonObject::default(), &desired)
                 .ok()

@@ -62,7 +62,7 @@ pub(crate) struct Interpreter {
 impl FleetRouter {
     /// Replaces the active profiles. Their streams are set together with [the other
     /// streams](crate::LocalFleet::adopt_streams).
-    pub fn adopt_profiles(&self, profiles: Profiles) {
+    pub fn set_profiles(&self, profiles: Profiles) {
         let is_watched = profiles.iter().any(|profile| profile.announces_presence());
         self.0.fleet.common.profiles.store(Arc::new(profiles));
         let mut watcher = self.0.profiles.watcher.lock();
@@ -93,7 +93,7 @@ impl FleetRouter {
             return;
         };
 
-        outcome.is_taken = true;
+        outcome.is_matched = true;
         let decoded = std::mem::take(&mut interpretation.decoded);
         let device = decoded
             .device
@@ -108,8 +108,9 @@ impl FleetRouter {
             self.0
                 .dispatch_decoded(running, message, decoded, None, &mut outcome.writes);
         }
-        outcome.committed =
-            device.and_then(|device| self.commit(profile, device, interpretation, message, author));
+        outcome.committed = device.and_then(|device| {
+            self.commit_interpretation(profile, device, interpretation, message, author)
+        });
     }
 
     /// Retries the profile's commit for a message whose acknowledgment was withheld.
@@ -117,10 +118,10 @@ impl FleetRouter {
         let profiles = self.0.fleet.common.profiles.load();
         let (profile, mut interpretation) = profiles.interpret(message, author)?;
         let device = interpretation.decoded.device.take()?;
-        self.commit(profile, device, interpretation, message, author)
+        self.commit_interpretation(profile, device, interpretation, message, author)
     }
 
-    fn commit(
+    fn commit_interpretation(
         &self,
         profile: &Arc<Profile>,
         device: DeviceId,
@@ -159,7 +160,7 @@ impl FleetRouter {
         // Awaiting a will would deadlock: the device's actor publishes it and would also have to
         // process the commit.
         let is_awaited = !job.is_will;
-        Some(self.submit(job)).filter(|_| is_awaited)
+        Some(self.submit_profile_job(job)).filter(|_| is_awaited)
     }
 
     fn is_assignment_cached(&self, job: &Job) -> bool {

@@ -60,7 +60,7 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
                 && let Some(job) =
                     router.unannounced_job(&event.device, presence == Presence::Online.as_str())
             {
-                drop(router.submit(job));
+                drop(router.submit_profile_job(job));
             }
         }
     };
@@ -173,8 +173,8 @@ impl FleetRouter {
     pub(super) fn unannounced_job(&self, client: &ClientId, is_online: bool) -> Option<Job> {
         let fleet = &self.0.fleet;
         let device = client.as_device()?;
-        let view = fleet.client(client).ok()??;
-        if is_online && view.record.attributes.relayed.is_none() {
+        let view = fleet.client_view(client).ok()??;
+        if is_online && view.record.attributes.relay_state.is_none() {
             return None;
         }
 
@@ -215,7 +215,7 @@ impl FleetRouter {
                 &job.device,
                 Announcement {
                     is_online,
-                    through: epoch,
+                    connection_epoch: epoch,
                 },
             )
             .await?;

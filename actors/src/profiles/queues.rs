@@ -39,7 +39,7 @@ struct Queue {
     bytes: usize,
 }
 
-fn weight(job: &Job) -> usize {
+fn estimated_bytes(job: &Job) -> usize {
     let message = job.message.as_ref();
     JOB_OVERHEAD_BYTES + message.map_or(0, |message| message.topic.len() + message.payload.len())
 }
@@ -52,7 +52,7 @@ impl JobQueues {
     /// Queues a job and returns whether the device needs a new task. Returns the job as the error
     /// if the queue is full.
     fn push(&self, job: Job, sender: ResultSender) -> Result<bool, Box<Job>> {
-        let bytes = weight(&job);
+        let bytes = estimated_bytes(&job);
         let mut state = self.0.lock();
         let device_bytes = state
             .devices
@@ -88,7 +88,7 @@ impl JobQueues {
 
 impl FleetRouter {
     /// Queues the job before returning, so jobs run in call order.
-    pub(super) fn submit(&self, job: Job) -> Committed {
+    pub(super) fn submit_profile_job(&self, job: Job) -> Committed {
         let device = job.device.clone();
         let (sender, receiver) = oneshot::channel();
         match self.0.profiles.queues.push(job, sender) {
@@ -106,9 +106,9 @@ impl FleetRouter {
     async fn drain_device_queue(self, device: DeviceId) {
         let mut bytes = 0;
         while let Some((job, sender)) = self.0.profiles.queues.next(&device, bytes) {
-            bytes = weight(&job);
+            bytes = estimated_bytes(&job);
             // A panic fails one message, and must not block the device's queue.
-            let outcome = AssertUnwindSafe(Box::pin(self.apply(&job)))
+            let outcome = AssertUnwindSafe(Box::pin(self.apply_profile_job(&job)))
                 .catch_unwind()
                 .await;
             let outcome = outcome.unwrap_or(Err(Refused::Unknown));

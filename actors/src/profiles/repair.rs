@@ -97,7 +97,7 @@ impl FleetRouter {
         if fleet.common.ledger.term(fleet.shard(client).id).is_none() {
             return Ok(());
         }
-        let presence = fleet.client(client)?.map(|view| view.record.presence);
+        let presence = fleet.client_view(client)?.map(|view| view.record.presence);
         let is_online = presence != Some(Presence::Offline);
         let Some(job) = self.unannounced_job(client, is_online) else {
             return Ok(());
@@ -105,7 +105,7 @@ impl FleetRouter {
 
         let reported = self.read_shadow_section(&job.device, "reported").await?;
         if reported.get(CONNECTED) == Some(&Json::Bool(!is_online)) {
-            self.submit(job).await?;
+            self.submit_profile_job(job).await?;
         }
         Ok(())
     }

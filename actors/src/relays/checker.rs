@@ -10,13 +10,13 @@ use umbel_core::{
     ids::ClientId,
 };
 
-use super::rpc::{CheckRelays, shard_of};
+use super::rpc::{CheckRelays, relay_shard};
 use crate::{
     device::Work,
     metrics::CommandKind,
     model::Refused,
     router::Inner,
-    rpc::client::items_of,
+    rpc::client::items_for_shards,
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
 
@@ -30,7 +30,7 @@ const CONCURRENCY: usize = 128;
 const PAGES_PER_INTERVAL: u32 = 10;
 
 pub(crate) fn spawn(router: Arc<Inner>) -> TaskHandle {
-    let started = Arc::clone(&router.fleet.common.relays.started);
+    let wakeup = Arc::clone(&router.fleet.common.relays.wakeup);
     let backoff = Backoff {
         first: router.timing.retry_interval,
         max: router.timing.retry_interval,
@@ -42,7 +42,7 @@ pub(crate) fn spawn(router: Arc<Inner>) -> TaskHandle {
     };
 
     Task::new("relay_check")
-        .on(started)
+        .on(wakeup)
         .backoff(backoff)
         .spawn(checker, |checker| Box::pin(checker.run()))
 }
@@ -133,7 +133,7 @@ impl Checker {
                 &mut relays
             };
             for relay in std::iter::once(watch.relay.clone()).chain(status_device(watch)) {
-                list.push((shard_of(&self.router.fleet, &relay), relay));
+                list.push((relay_shard(&self.router.fleet, &relay), relay));
             }
         }
 
@@ -152,8 +152,8 @@ impl Checker {
         shards.dedup();
 
         let gather_future = self.router.gather_from(shards, |shards| CheckRelays {
-            relays: items_of(&relays, &shards),
-            awaited: items_of(&offline_relays, &shards),
+            relays: items_for_shards(&relays, &shards),
+            offline_device_relays: items_for_shards(&offline_relays, &shards),
         });
         let (replies, _missing) = gather_future.await?;
         Ok(replies.into_iter().flatten().collect())

@@ -22,7 +22,7 @@ use crate::{
 pub const INBOUND_BRIDGE_SHARD: ShardId = ShardId(0);
 
 /// Returns the shard whose owner knows the status of a relay.
-pub(super) fn shard_of(fleet: &LocalFleet, relay: &Relay) -> ShardId {
+pub(super) fn relay_shard(fleet: &LocalFleet, relay: &Relay) -> ShardId {
     if is_bridge(relay) {
         INBOUND_BRIDGE_SHARD
     } else {
@@ -95,7 +95,7 @@ fn touch_if_online(fleet: &LocalFleet, client: &ClientId) -> bool {
 /// Most messages change nothing, and so need not queue for the device's actor.
 fn is_noop(fleet: &LocalFleet, client: &ClientId, input: &Input) -> Result<bool, Refused> {
     let common = &fleet.common;
-    Ok(fleet.client(client)?.is_some_and(|view| {
+    Ok(fleet.client_view(client)?.is_some_and(|view| {
         let record = Some(view.record.as_ref());
         let now = common.clock.shared();
         let change = device::handle(client, record, input.clone(), now, &common.config.rules);
@@ -108,7 +108,7 @@ fn is_noop(fleet: &LocalFleet, client: &ClientId, input: &Input) -> Result<bool,
 pub struct CheckRelays {
     pub relays: Vec<Relay>,
     /// Relays of offline devices. The reply omits disconnected clients, which saves reading their records.
-    pub awaited: Vec<Relay>,
+    pub offline_device_relays: Vec<Relay>,
 }
 
 impl Rpc for CheckRelays {
@@ -116,12 +116,12 @@ impl Rpc for CheckRelays {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let mut statuses = Vec::with_capacity(self.relays.len());
-        let mut relays = self.awaited;
+        let mut relays = self.offline_device_relays;
         relays.retain(|relay| may_be_up(fleet, relay));
         relays.extend(self.relays);
 
         for relay in relays {
-            if let Some(status) = status_of(fleet, &relay) {
+            if let Some(status) = relay_status(fleet, &relay) {
                 statuses.push((relay, status));
             }
             tokio::task::coop::consume_budget().await;
@@ -135,8 +135,8 @@ fn may_be_up(fleet: &LocalFleet, relay: &Relay) -> bool {
     relay.epoch.is_none() || slot.is_some_and(|slot| slot.incarnation_id() != NO_INCARNATION)
 }
 
-fn status_of(fleet: &LocalFleet, relay: &Relay) -> Option<RelayStatus> {
-    let shard = fleet.shard_by_id(shard_of(fleet, relay))?;
+fn relay_status(fleet: &LocalFleet, relay: &Relay) -> Option<RelayStatus> {
+    let shard = fleet.shard_by_id(relay_shard(fleet, relay))?;
     let term = shard.term().ok()?;
 
     let slot = shard.find(&relay.client);

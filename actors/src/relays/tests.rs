@@ -38,7 +38,7 @@ async fn cluster(heartbeat: Option<Duration>) -> Arc<TestCluster> {
     profile.heartbeat = heartbeat;
     for node in 1..=3 {
         net.router(node)
-            .adopt_profiles(std::iter::once(profile.clone()).collect());
+            .set_profiles(std::iter::once(profile.clone()).collect());
     }
     net
 }
@@ -113,7 +113,7 @@ async fn a_new_owner_repeats_a_lost_shadow_update() {
 
     // Without the profile, the owner changes only the record.
     net.router(3)
-        .adopt_profiles(std::iter::empty::<Profile>().collect());
+        .set_profiles(std::iter::empty::<Profile>().collect());
     net.disconnect(1, "hub", epoch, DisconnectReason::ConnectionLost)
         .await
         .unwrap();
@@ -244,7 +244,7 @@ async fn a_check_skips_an_awaited_relay_that_is_still_disconnected() {
         .unwrap();
     let check = CheckRelays {
         relays: Vec::new(),
-        awaited: vec![Relay {
+        offline_device_relays: vec![Relay {
             client: client("hub"),
             epoch: Some(epoch),
         }],
@@ -284,7 +284,12 @@ async fn no_relay_is_stored_until_every_node_runs_0_4() {
     net.node(1).nodes.set_oldest_release(Release::V0_3);
     announce(&net, "hub", connect_hub(&net, 1).await).await;
     assert_eq!(
-        net.view(1, PLUG).await.unwrap().record.attributes.relayed,
+        net.view(1, PLUG)
+            .await
+            .unwrap()
+            .record
+            .attributes
+            .relay_state,
         None
     );
 }
@@ -309,7 +314,7 @@ fn relay_rpc_encoding_is_stable() {
     };
     let check = CheckRelays {
         relays: vec![relay.clone()],
-        awaited: Vec::new(),
+        offline_device_relays: Vec::new(),
     };
     let statuses = vec![(relay, RelayStatus::GONE)];
     assert_eq!(

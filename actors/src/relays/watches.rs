@@ -15,7 +15,7 @@ use umbel_core::{device::RelayWatch, ids::ClientId};
 pub(crate) struct RelayWatches {
     tables: Mutex<Tables>,
     /// Signaled by the first watch. A node without watches runs no checks.
-    pub(super) started: Arc<Notify>,
+    pub(super) wakeup: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct Tables {
 /// An entry without a device is a range bound that sorts after all devices of its watch.
 type Entry = (Arc<RelayWatch>, Reverse<Option<ClientId>>);
 
-fn end_of(watch: &RelayWatch) -> Entry {
+fn upper_bound(watch: &RelayWatch) -> Entry {
     (Arc::new(watch.clone()), Reverse(None))
 }
 
@@ -39,7 +39,7 @@ impl RelayWatches {
             return;
         }
         if tables.by_device.is_empty() {
-            self.started.notify_one();
+            self.wakeup.notify_one();
         }
 
         let key = Reverse(Some(device.clone()));
@@ -59,7 +59,9 @@ impl RelayWatches {
     }
 
     fn next_after(&self, after: Option<&RelayWatch>) -> Option<RelayWatch> {
-        let start = after.map(end_of).map_or(Bound::Unbounded, Bound::Excluded);
+        let start = after
+            .map(upper_bound)
+            .map_or(Bound::Unbounded, Bound::Excluded);
         let tables = self.tables.lock();
         let (watch, _) = tables
             .by_watch
@@ -70,7 +72,7 @@ impl RelayWatches {
 
     pub(super) fn devices(&self, watch: &RelayWatch, limit: usize) -> Vec<ClientId> {
         let tables = self.tables.lock();
-        let entries = tables.by_watch.range(..end_of(watch)).rev();
+        let entries = tables.by_watch.range(..upper_bound(watch)).rev();
         entries
             .take_while(|(other, _)| **other == *watch)
             .filter_map(|(_, device)| device.0.clone())

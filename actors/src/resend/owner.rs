@@ -91,7 +91,7 @@ pub(super) fn has_session(shard: &Shard, client: &ClientId) -> Result<bool, Refu
 }
 
 fn shadow_kinds(shard: &Shard, client: &ClientId) -> Result<Vec<ShadowKind>, Refused> {
-    let prefix = records::prefix(client);
+    let prefix = records::client_prefix(client);
     let mut kinds = Vec::new();
     let mut after: Option<Vec<u8>> = None;
 

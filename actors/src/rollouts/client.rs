@@ -75,7 +75,7 @@ impl Executions {
             sum.observed.is_settled = true;
             for (shard, progress) in parts.remove(&rollout.id()).unwrap_or_default() {
                 sum.observed.counts += progress.counts;
-                sum.observed.is_settled &= progress.settled >= rollout.revision;
+                sum.observed.is_settled &= progress.applied_revision >= rollout.revision;
                 sum.shards.push((shard, progress.counts));
             }
             sum
@@ -88,7 +88,7 @@ impl Executions {
             shards,
             listing: listing.clone(),
         };
-        let pages = match &listing.of {
+        let pages = match &listing.scope {
             ExecutionScope::Rollout(_) | ExecutionScope::Commands => {
                 self.0.0.scatter(request).await?
             },
@@ -133,7 +133,7 @@ impl Executions {
     }
 
     /// Stores the status that a site reports for a command. Fails until every node runs release 0.3.
-    pub async fn report_of_site(
+    pub async fn submit_site_report(
         &self,
         device: &ClientId,
         site: &str,
@@ -156,7 +156,7 @@ impl Executions {
     pub async fn release(&self, rollout: u64, quotas: &[(ShardId, u64)]) -> Result<(), Refused> {
         let request = |shards: Vec<ShardId>| ReleaseDevices {
             rollout,
-            quotas: quotas_of(quotas, &shards),
+            quotas: quotas_for_shards(quotas, &shards),
         };
         self.0.0.scatter(request).await.map(drop)
     }
@@ -173,7 +173,7 @@ impl Executions {
         }
         let request = |shards: Vec<ShardId>| ReleasePresentDevices {
             rollout,
-            quotas: quotas_of(quotas, &shards),
+            quotas: quotas_for_shards(quotas, &shards),
         };
         self.0.0.scatter(request).await.map(drop)
     }
@@ -191,7 +191,7 @@ fn first_devices(pages: &[Vec<ClientId>], limit: usize) -> Vec<ClientId> {
     devices
 }
 
-fn quotas_of(quotas: &[(ShardId, u64)], shards: &[ShardId]) -> Vec<(ShardId, u64)> {
+fn quotas_for_shards(quotas: &[(ShardId, u64)], shards: &[ShardId]) -> Vec<(ShardId, u64)> {
     quotas
         .iter()
         .filter(|(shard, _)| shards.contains(shard))

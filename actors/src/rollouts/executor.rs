@@ -91,9 +91,9 @@ struct TermState {
     term: Term,
     tracker: Tracker,
     effects: VecDeque<(Key, Effect)>,
-    applying: JoinSet<(Key, EffectOutcome)>,
+    running_effects: JoinSet<(Key, EffectOutcome)>,
     /// Responses that wait for the effect of their execution.
-    deferred: BTreeMap<Key, Vec<(Responder, Outcome)>>,
+    deferred_replies: BTreeMap<Key, Vec<(Responder, Outcome)>>,
 }
 
 impl Executor<'_> {
@@ -111,7 +111,7 @@ impl Executor<'_> {
                 shard.executions.refuse_all(error);
                 shard.recovered_term().map_or(SLEEP_MAX, |_| RETRY_AFTER)
             });
-            shard.executions.watch(
+            shard.executions.set_watching(
                 state
                     .as_ref()
                     .is_some_and(|state| state.tracker.is_watching()),
@@ -140,7 +140,7 @@ impl Executor<'_> {
         let term = self.shard.term()?;
 
         // Start watching before reading, so that no device change is missed.
-        self.shard.executions.watch(true);
+        self.shard.executions.set_watching(true);
         let state = match cached_state.take().filter(|state| state.term == term) {
             Some(state) => cached_state.insert(state),
             None => cached_state.insert(self.load(term).await?),
@@ -199,8 +199,8 @@ impl Executor<'_> {
             term,
             tracker,
             effects: VecDeque::new(),
-            applying: JoinSet::new(),
-            deferred: BTreeMap::new(),
+            running_effects: JoinSet::new(),
+            deferred_replies: BTreeMap::new(),
         })
     }
 
@@ -237,7 +237,7 @@ impl Executor<'_> {
         let plan = common.configurations.plan();
         let now = common.clock.shared();
 
-        state.tracker.follow_clock(now);
+        state.tracker.clamp_reminders(now);
         for (device, activity) in inbox.take_activities() {
             state.tracker.on_activity(&device, activity, now);
         }
@@ -254,10 +254,10 @@ impl Executor<'_> {
             now,
         };
         let mut batch = Batch::begin(&mut state.tracker, context)?;
-        while let Some(joined) = state.applying.try_join_next() {
+        while let Some(joined) = state.running_effects.try_join_next() {
             let (key, outcome) = joined.map_err(|_panicked| Refused::Restarting)?;
             batch.record_effect_outcome(&key, outcome)?;
-            replies.extend(state.deferred.remove(&key).into_iter().flatten());
+            replies.extend(state.deferred_replies.remove(&key).into_iter().flatten());
         }
 
         while replies.len() < REQUESTS_MAX
@@ -267,7 +267,7 @@ impl Executor<'_> {
             let reply = match work {
                 Work::Request(device, id, request) => batch.serve(&device, id, *request)?,
                 Work::ReleasePresent(rollout, quota) => {
-                    batch.release_present(rollout, quota)?;
+                    batch.release_online(rollout, quota)?;
                     Ok(Reply::default())
                 },
                 Work::Release(rollout, quota) => {
@@ -360,7 +360,7 @@ impl Executor<'_> {
         }
 
         state.effects.extend(changes.effects);
-        while state.applying.len() < EFFECTS_MAX
+        while state.running_effects.len() < EFFECTS_MAX
             && let Some((key, effect)) = state.effects.pop_front()
         {
             let fleet = self.fleet.clone();
@@ -371,8 +371,8 @@ impl Executor<'_> {
                 AuthorKind::Rollout
             };
             let author = Author::new(kind, rollout.map_or("", |rollout| rollout.name.as_str()));
-            state.applying.spawn(async move {
-                let outcome = caller::with_author(author, apply(&fleet, &key, effect)).await;
+            state.running_effects.spawn(async move {
+                let outcome = caller::with_author(author, apply_effect(&fleet, &key, effect)).await;
                 (key, outcome)
             });
         }
@@ -390,14 +390,17 @@ impl TermState {
                 job.is_some_and(|job| job.task == Task::Job(None) && job.key == *key)
             });
             for update in updates {
-                self.deferred.entry(key.clone()).or_default().push(update);
+                self.deferred_replies
+                    .entry(key.clone())
+                    .or_default()
+                    .push(update);
             }
         }
     }
 
     /// Maximum sleep. Running effects are polled together so that they share a commit.
     fn max_sleep(&self) -> Duration {
-        if self.applying.is_empty() {
+        if self.running_effects.is_empty() {
             SLEEP_MAX
         } else {
             Duration::from_millis(10)
@@ -406,7 +409,7 @@ impl TermState {
 }
 
 /// Applies an effect through the device's actor, like any other request.
-async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> EffectOutcome {
+async fn apply_effect(fleet: &LocalFleet, key: &Key, effect: Effect) -> EffectOutcome {
     let Some(device) = key.device.as_device() else {
         return EffectOutcome::Refused("the client is not a device".to_owned());
     };

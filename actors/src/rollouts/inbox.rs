@@ -35,7 +35,7 @@ pub(crate) struct Inbox {
     /// One entry for a device at most.
     activities: Mutex<BTreeMap<ClientId, Activity>>,
     /// Lost messages: the execution ID of a command, or `None` for job notifications.
-    lost: Mutex<BTreeSet<(ClientId, Option<String>)>>,
+    lost_messages: Mutex<BTreeSet<(ClientId, Option<String>)>>,
     is_watching: AtomicBool,
     pub(super) wakeup: Notify,
     pub(super) sites: Mutex<SiteIndex>,
@@ -62,7 +62,7 @@ impl Inbox {
         device: &ClientId,
         command: Option<String>,
     ) -> Result<(), Refused> {
-        let mut lost = self.lost.lock();
+        let mut lost = self.lost_messages.lock();
         if lost.len() >= WAITING_MAX {
             return Err(Refused::Overloaded);
         }
@@ -72,10 +72,10 @@ impl Inbox {
     }
 
     pub(super) fn take_losses(&self) -> BTreeSet<(ClientId, Option<String>)> {
-        std::mem::take(&mut self.lost.lock())
+        std::mem::take(&mut self.lost_messages.lock())
     }
 
-    pub(super) fn watch(&self, is_watching: bool) {
+    pub(super) fn set_watching(&self, is_watching: bool) {
         self.is_watching.store(is_watching, Ordering::SeqCst);
     }
 

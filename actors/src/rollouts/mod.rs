@@ -28,7 +28,7 @@ pub use self::{
 
 impl LocalFleet {
     /// Replaces the rollouts. The configurations that they reference must be adopted first.
-    pub fn adopt_rollouts(&self, rollouts: Arc<Rollouts>) {
+    pub fn set_rollouts(&self, rollouts: Arc<Rollouts>) {
         self.common.rollouts.send_replace(Some(rollouts));
     }
 

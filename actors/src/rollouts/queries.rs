@@ -42,7 +42,7 @@ pub(super) fn page(shards: &[Arc<Shard>], listing: &Listing) -> Result<Execution
 
 fn scan_shard(shard: &Shard, listing: &Listing, limit: usize) -> Result<ExecutionPage, Refused> {
     let mut page = ExecutionPage::default();
-    let prefix = match &listing.of {
+    let prefix = match &listing.scope {
         ExecutionScope::Commands => rows::COMMANDS.to_owned(),
         ExecutionScope::CommandsOf(device) => rows::command_prefix(device),
         ExecutionScope::Rollout(rollout) => {
@@ -93,7 +93,7 @@ fn push_matching(
             .map(|invocation| &invocation.command.name);
         if (listing.statuses.is_empty() || listing.statuses.contains(&execution.status))
             && (listing.command.is_none() || listing.command.as_ref() == command)
-            && listing.among.as_ref().map_or(Ok(true), |query| {
+            && listing.device_query.as_ref().map_or(Ok(true), |query| {
                 shard.matches(query, &execution.key.device)
             })?
         {

@@ -225,7 +225,7 @@ impl Store for Shard {
         shadow: Option<&ShadowKind>,
     ) -> Result<bool, RowReadError> {
         let link = self.sites.linked_site(record.attributes.site.as_deref());
-        let link = link.filter(|link| link.end == SyncSide::Cloud);
+        let link = link.filter(|link| link.side == SyncSide::Cloud);
         let (Some(link), Some(device)) = (link, device.as_device()) else {
             return Ok(false);
         };
@@ -245,9 +245,12 @@ impl Store for Shard {
     }
 
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, RowReadError> {
-        let rows = self
-            .rows()
-            .scan(Table::CertificateOf, &records::prefix(device), None, ROWS)?;
+        let rows = self.rows().scan(
+            Table::CertificateOf,
+            &records::client_prefix(device),
+            None,
+            ROWS,
+        )?;
         let ids = rows.iter().filter_map(|(key, _)| key.last_chunk().copied());
         Ok(ids.map(|id| CertificateId::new(id).to_string()).collect())
     }

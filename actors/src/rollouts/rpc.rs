@@ -61,13 +61,13 @@ pub enum ExecutionScope {
 /// Filter and pagination of an execution listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
-    pub of: ExecutionScope,
+    pub scope: ExecutionScope,
     /// Matches any of these. Empty matches all.
     pub statuses: Vec<Status>,
     /// Only commands of this name.
     pub command: Option<Name>,
     /// Only on these devices.
-    pub among: Option<Query>,
+    pub device_query: Option<Query>,
     /// [`ExecutionPage::next`] of the page before.
     pub after: Option<String>,
     pub limit: usize,
@@ -227,7 +227,7 @@ fn site_devices(
     shards: &[ShardId],
     select: impl Fn(&SiteIndex) -> Vec<ClientId>,
 ) -> Result<Vec<ClientId>, Refused> {
-    let shards = fleet.owned(shards)?;
+    let shards = fleet.require_owned_shards(shards)?;
     Ok(shards
         .iter()
         .flat_map(|shard| select(&shard.executions.sites.lock()))

@@ -38,19 +38,19 @@ fn invocation() -> Box<Invocation> {
     Box::new(Invocation {
         command: Catalog::default().command(&name("n"), None),
         delivery: Delivery::OnceToClient,
-        expires: Duration::from_secs(9),
+        start_timeout: Duration::from_secs(9),
         timeout: None,
-        by: "b".to_owned(),
+        sender: "b".to_owned(),
         annotations: String::new(),
     })
 }
 
 fn listing(of: ExecutionScope) -> Listing {
     Listing {
-        of,
+        scope: of,
         statuses: vec![Status::Sent],
         command: None,
-        among: None,
+        device_query: None,
         after: None,
         limit: 7,
     }
@@ -60,7 +60,7 @@ impl Fixture {
     async fn with_executions() -> Self {
         let world = Self::new(fast_config()).await;
         let fleet = world.router.local().clone();
-        fleet.adopt_rollouts(Arc::default());
+        fleet.set_rollouts(Arc::default());
         tokio::spawn(async move { fleet.run_executions().await });
         world
     }
@@ -149,9 +149,9 @@ fn execution_row_encoding_is_stable() {
         };
         let execution = Execution {
             status: Status::Reverted,
-            number: 2,
+            attempt: 2,
             reason: Some("r".to_owned()),
-            before: Some("v".to_owned()),
+            baseline: Some("v".to_owned()),
             ..Execution::new(key.clone(), name("n"), task, Timestamp::from_millis(5))
         };
         changes.executions.insert(key, Some(execution));
@@ -159,8 +159,8 @@ fn execution_row_encoding_is_stable() {
     changes.progress.insert(
         3,
         Some(Progress {
-            seen: 5,
-            settled: 4,
+            started_revision: 5,
+            applied_revision: 4,
             ..Progress::default()
         }),
     );
@@ -185,11 +185,11 @@ fn execution_rpc_encoding_is_stable() {
     let update = Update {
         namespace: None,
         job: name("j"),
-        number: Some(1),
+        attempt: Some(1),
         expected_version: Some(2),
         status: Status::Failed,
         details: None,
-        step: StepTimer::Clear,
+        step_timer: StepTimer::Clear,
     };
     let response = Response {
         id: name("e"),

@@ -133,15 +133,15 @@ pub(crate) struct Inner {
     /// sends most of them in batches.
     pub(crate) disconnect_limiter: ShardLimiter,
     /// Limits the requests of devices to their own shadows.
-    pub(crate) device_shadows: Arc<ShadowLimiter>,
+    pub(crate) device_shadow_limiter: Arc<ShadowLimiter>,
     /// Limits all other shadow requests over MQTT, so that a busy fleet does not crowd out apps.
-    pub(crate) app_shadows: Arc<ShadowLimiter>,
+    pub(crate) app_shadow_limiter: Arc<ShadowLimiter>,
     /// Whether disconnects are waiting for the background task.
     pub(crate) has_disconnects: AtomicBool,
     /// Shards to reconcile even though their owner has not changed.
     pub(crate) dirty: Mutex<BTreeSet<ShardId>>,
     pub(crate) wakeup: Notify,
-    pub(crate) next_number: AtomicU64,
+    pub(crate) next_request_number: AtomicU64,
     /// Counts audit log writes, to pick shards round-robin.
     pub(crate) audit_writes: AtomicUsize,
     /// Reports queued for their shard owners.
@@ -173,12 +173,12 @@ impl FleetRouter {
             connect_limiter: ShardLimiter::for_connects(shards, common.config.timeout_scale),
             connect_batches: Arc::default(),
             disconnect_limiter: ShardLimiter::for_disconnects(shards),
-            device_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),
-            app_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),
+            device_shadow_limiter: ShadowLimiter::new(shards, common.config.timeout_scale),
+            app_shadow_limiter: ShadowLimiter::new(shards, common.config.timeout_scale),
             has_disconnects: AtomicBool::new(false),
             dirty: Mutex::default(),
             wakeup: Notify::new(),
-            next_number: AtomicU64::new(0),
+            next_request_number: AtomicU64::new(0),
             audit_writes: AtomicUsize::new(0),
             reports: ReportQueues::new(shards),
             frames: frames::FrameQueue::default(),
@@ -210,18 +210,18 @@ impl FleetRouter {
         self.0.has_connect_backlog()
     }
 
-    /// Like [`Self::open`], but reports an immediate takeover as `Refused::Unknown`.
+    /// Like [`Self::open_session`], but reports an immediate takeover as `Refused::Unknown`.
     pub async fn connect(
         &self,
         client: &ClientId,
         connect: Connect,
     ) -> Result<OpenedSession, Refused> {
-        let opened = self.open(client, connect).await?;
+        let opened = self.open_session(client, connect).await?;
         opened.map_err(|Superseded| Refused::Unknown)
     }
 
     /// Opens a session for a connection to this node. Its epoch is committed before this returns.
-    pub async fn open(
+    pub async fn open_session(
         &self,
         client: &ClientId,
         connect: Connect,
@@ -257,7 +257,7 @@ impl FleetRouter {
                 call: inner.new_call(),
                 client: client.clone(),
                 connect,
-                ended: last_disconnect,
+                previous_disconnect: last_disconnect,
             });
             inner.call_shard(shard, request, FailoverWait::Short).await
         };
@@ -276,7 +276,7 @@ impl FleetRouter {
 
         match completed {
             Ok((opened, last_activity)) => {
-                let slot = is_local.then(|| inner.fleet.touched_slot(client)).flatten();
+                let slot = is_local.then(|| inner.fleet.touch_slot(client)).flatten();
                 Ok(Ok(OpenedSession::new(
                     opened,
                     ActivityHandle::new(slot, last_activity),
@@ -311,7 +311,9 @@ impl FleetRouter {
                 .await_local(fleet.record_disconnect(client, disconnect))
                 .await?;
         }
-        self.0.await_local(fleet.open(client, connect, None)).await
+        self.0
+            .await_local(fleet.open_session(client, connect, None))
+            .await
     }
 
     /// Records a disconnect on this node. If that fails, or too many are in flight, the disconnect
@@ -357,7 +359,7 @@ impl FleetRouter {
                 let shard_id = shard.id;
                 let request = RecordDisconnects {
                     shard: shard_id,
-                    ends: disconnects,
+                    disconnects,
                 };
                 match inner.call_shard(shard, request, FailoverWait::Short).await {
                     Ok(recorded) if recorded.is_empty() => Err(Refused::Overloaded),
@@ -428,7 +430,7 @@ impl FleetRouter {
     /// Reads any client, device or not, without waking its actor.
     pub async fn client(&self, client: &ClientId) -> Result<Option<DeviceView>, Refused> {
         let inner = &self.0;
-        match inner.fleet.client(client) {
+        match inner.fleet.client_view(client) {
             Err(Refused::NotOwner) => {},
             result => return result,
         }
@@ -444,7 +446,7 @@ impl FleetRouter {
         limit: usize,
     ) -> Result<NamedPage, Refused> {
         let inner = &self.0;
-        match inner.fleet.list_named(device, after, limit) {
+        match inner.fleet.list_named_shadows(device, after, limit) {
             Err(Refused::NotOwner) => {},
             result => return result,
         }
@@ -458,7 +460,7 @@ impl FleetRouter {
     }
 
     /// Releases a device from quarantine. Returns `false` if it was not quarantined.
-    pub async fn release(&self, client: &ClientId) -> Result<bool, Refused> {
+    pub async fn release_from_quarantine(&self, client: &ClientId) -> Result<bool, Refused> {
         let client = client.clone();
         self.0.call(Unquarantine { client }).await
     }
@@ -488,9 +490,9 @@ impl Inner {
             id: RequestId {
                 gateway: self.node_id,
                 boot: self.boot,
-                number: self.next_number.fetch_add(1, Ordering::Relaxed),
+                number: self.next_request_number.fetch_add(1, Ordering::Relaxed),
             },
-            again: false,
+            is_retry: false,
         }
     }
 

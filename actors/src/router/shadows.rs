@@ -26,7 +26,7 @@ impl FleetRouter {
         device: &DeviceId,
         request: Request,
     ) -> Result<shadow::Reply, Refused> {
-        self.shadow_within(device, request, FailoverWait::Short)
+        self.shadow_with_failover_wait(device, request, FailoverWait::Short)
             .await
     }
 
@@ -36,11 +36,11 @@ impl FleetRouter {
         device: &DeviceId,
         request: Request,
     ) -> Result<shadow::Reply, Refused> {
-        self.shadow_within(device, request, FailoverWait::Long)
+        self.shadow_with_failover_wait(device, request, FailoverWait::Long)
             .await
     }
 
-    async fn shadow_within(
+    async fn shadow_with_failover_wait(
         &self,
         device: &DeviceId,
         request: Request,

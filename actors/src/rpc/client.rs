@@ -126,7 +126,7 @@ impl FleetResponse {
 }
 
 /// The items that belong to `shards`, for one request of a scatter.
-pub(crate) fn items_of<T: Clone>(items: &[(ShardId, T)], shards: &[ShardId]) -> Vec<T> {
+pub(crate) fn items_for_shards<T: Clone>(items: &[(ShardId, T)], shards: &[ShardId]) -> Vec<T> {
     let selected = items.iter().filter(|(shard, _)| shards.contains(shard));
     selected.map(|(_, item)| item.clone()).collect()
 }

@@ -165,5 +165,5 @@ impl fmt::Display for RequestId {
 pub struct Call {
     pub id: RequestId,
     /// This is a retry, so the command may have been applied.
-    pub again: bool,
+    pub is_retry: bool,
 }

@@ -69,7 +69,7 @@ impl NextStep {
     fn release_permit(self, permit: Option<WindowPermit>, started_at: Instant) -> Self {
         match (self, permit) {
             (Self::Refuse(Refused::Overloaded), Some(mut permit)) => {
-                permit.refused();
+                permit.mark_refused();
                 if started_at.elapsed() < QUEUE_TIMEOUT {
                     Self::Busy
                 } else {
@@ -179,7 +179,7 @@ impl Inner {
             if let (NextStep::Refuse(Refused::TooManyInFlight), FleetRequest::Connect(connect)) =
                 (&step, &mut request)
             {
-                connect.ended = None;
+                connect.previous_disconnect = None;
             }
 
             match step.release_permit(permit, started_at) {

@@ -30,7 +30,7 @@ impl Inner {
                 let mut calls: JoinSet<(Vec<ShardId>, Result<FleetResponse, PeerError>)> =
                     JoinSet::new();
                 let mut ownerless = Vec::new();
-                for (node, shards) in self.by_owner(&remaining, &mut ownerless) {
+                for (node, shards) in self.group_by_owner(&remaining, &mut ownerless) {
                     let request = request(shards.clone());
                     let timeout = deadline.saturating_duration_since(Instant::now());
                     if node == self.node_id {
@@ -82,7 +82,7 @@ impl Inner {
         })
     }
 
-    pub(crate) fn by_owner(
+    pub(crate) fn group_by_owner(
         &self,
         shards: &[ShardId],
         ownerless: &mut Vec<ShardId>,

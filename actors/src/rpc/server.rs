@@ -32,7 +32,7 @@ pub(crate) fn serve(
     let response = Box::pin(async move {
         let shard = request.target().shard(fleet);
         let readiness = match shard {
-            Some(shard) => ready(shard, &request).await,
+            Some(shard) => wait_until_ready(shard, &request).await,
             None => Ok(()),
         };
 
@@ -60,7 +60,7 @@ pub(crate) fn serve(
 /// Other gateways do not know that this node is short of memory. Local requests were admitted by
 /// their listener. A retry may have been applied, so its gateway needs the outcome.
 fn is_shed(fleet: &LocalFleet, from: NodeId, request: &FleetRequest) -> bool {
-    matches!(request, FleetRequest::Shadow(shadow) if !shadow.call.again)
+    matches!(request, FleetRequest::Shadow(shadow) if !shadow.call.is_retry)
         && from != fleet.common.nodes.me()
         && fleet.common.config.shedder.rejects(Load::Requests)
 }
@@ -82,7 +82,7 @@ fn is_certificate_lookup(request: &FleetRequest) -> bool {
 }
 
 /// Waits briefly until a newly acquired shard has loaded what the request needs.
-async fn ready(shard: &Shard, request: &FleetRequest) -> Result<(), Refused> {
+async fn wait_until_ready(shard: &Shard, request: &FleetRequest) -> Result<(), Refused> {
     if shard.is_recovered(shard.owned_term()?) || is_certificate_lookup(request) {
         return Ok(());
     }

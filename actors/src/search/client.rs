@@ -94,7 +94,7 @@ impl FleetRouter {
     }
 
     /// Counts the devices at each site across the cluster.
-    pub async fn devices_at(&self, sites: Vec<String>) -> Result<Vec<u64>, Refused> {
+    pub async fn count_devices_at_sites(&self, sites: Vec<String>) -> Result<Vec<u64>, Refused> {
         let mut total = vec![0; sites.len()];
         let request = |shards| CountAtSites {
             shards,
@@ -209,7 +209,7 @@ impl FleetRouter {
                 shards,
                 filter: filter.clone(),
                 query: filter.query.clone(),
-                by: group_by.clone(),
+                group_by: group_by.clone(),
             })
         };
         let (responses, missing) = self.0.gather(request).await?;

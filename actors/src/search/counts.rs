@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Counts the devices at each of `sites`.
-pub(super) fn at_sites(shards: &[Arc<Shard>], sites: &[String]) -> Vec<u64> {
+pub(super) fn count_at_sites(shards: &[Arc<Shard>], sites: &[String]) -> Vec<u64> {
     let mut total = vec![0; sites.len()];
     for shard in shards {
         let index = shard.index.read();
@@ -25,13 +25,13 @@ pub(super) fn at_sites(shards: &[Arc<Shard>], sites: &[String]) -> Vec<u64> {
 
 impl LocalFleet {
     /// Counts devices of some shards of this node, by the values of a field if one is named.
-    pub(super) async fn tally_of(
+    pub(super) async fn tally_devices(
         &self,
         shards: &[ShardId],
         filter: Filter,
         group_by: Option<String>,
     ) -> Result<Tally, Refused> {
-        let shards = self.owned(shards)?;
+        let shards = self.require_owned_shards(shards)?;
         // An unknown field comes from a newer node. A retry succeeds once all nodes are upgraded.
         let group_by = group_by
             .map(|name| Field::parse_grouping(&name))

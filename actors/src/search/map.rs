@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Builds the map for local shards.
-pub(super) fn draw(
+pub(super) fn build_map(
     shards: &[Arc<Shard>],
     filter: &Filter,
     view: &MapView,

@@ -13,10 +13,10 @@ use crate::{
 
 impl LocalFleet {
     /// Counts the clients of local shards.
-    pub(super) fn counts_of(&self, shards: &[ShardId]) -> Result<Counts, Refused> {
-        let shards = self.owned(shards)?;
+    pub(super) fn count_clients(&self, shards: &[ShardId]) -> Result<Counts, Refused> {
+        let shards = self.require_owned_shards(shards)?;
         let mut counts = Counts {
-            awake: self.common.awake.permits_in_use(),
+            awake: self.common.awake_permits.permits_in_use(),
             ..Counts::default()
         };
 
@@ -37,7 +37,7 @@ impl LocalFleet {
     }
 
     /// A page of devices of some shards of this node.
-    pub(crate) async fn devices_of(
+    pub(crate) async fn list_devices(
         &self,
         shards: &[ShardId],
         filter: Filter,
@@ -49,7 +49,7 @@ impl LocalFleet {
             query::devices(&common, shards, &filter, after.as_ref(), limit)
         };
         let mut page = self.read_all(shards, read).await?;
-        query::shorten(&mut page);
+        query::truncate_to_byte_limit(&mut page);
         Ok(page)
     }
 }

@@ -190,7 +190,7 @@ pub(crate) fn read_device(shard: &Shard, device: DeviceId) -> Result<Option<Devi
 pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Truncates a page to the message size limit and adjusts its cursor.
-pub(super) fn shorten(page: &mut Page) {
+pub(super) fn truncate_to_byte_limit(page: &mut Page) {
     let mut bytes = 0;
     let mut fits_in_page = |view: &DeviceView| {
         bytes += weight(view);
@@ -209,13 +209,13 @@ pub(super) fn shorten(page: &mut Page) {
 
 pub(crate) fn weight(view: &DeviceView) -> usize {
     let attributes = &view.record.attributes;
-    let pairs = attributes.tags.iter().chain(&attributes.free);
+    let pairs = attributes.tags.iter().chain(&attributes.free_form);
     let group_sizes = attributes.groups.iter().map(|group| group.as_str().len());
-    let fact_sizes = attributes
+    let derived_sizes = attributes
         .derived_fields()
         .map(|(name, value)| name.len() + value.len());
     1_024
-        + fact_sizes.sum::<usize>()
+        + derived_sizes.sum::<usize>()
         + group_sizes.sum::<usize>()
         + pairs
             .map(|(name, value)| name.len() + value.len())
@@ -303,7 +303,7 @@ impl ShardCursor<'_> {
 }
 
 /// A page of the names of a device's shadows. The classic one has no name and is not among them.
-pub(crate) fn named(
+pub(crate) fn named_shadows(
     shard: &Shard,
     device: &ClientId,
     after: Option<&ShadowName>,
@@ -311,7 +311,7 @@ pub(crate) fn named(
 ) -> Result<NamedPage, Refused> {
     let term = shard.term()?;
     let limit = limit.clamp(1, PAGE_MAX);
-    let prefix = records::prefix(device);
+    let prefix = records::client_prefix(device);
     // Start after the classic shadow, whose key is the prefix itself.
     let mut cursor = match after {
         Some(name) => records::shadow_key(device, &ShadowKind::Named(name.clone())),

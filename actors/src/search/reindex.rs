@@ -63,7 +63,7 @@ impl LocalFleet {
 
             let mut updates = Vec::new();
             for (key, _) in &rows {
-                if let Ok(Some((client, shadow))) = outdated(shard, key) {
+                if let Ok(Some((client, shadow))) = outdated_shadow(shard, key) {
                     updates.push(async move {
                         match self
                             .call_actor(&client, CommandKind::Timer, Work::Expire(shadow), None)
@@ -89,7 +89,10 @@ impl LocalFleet {
 }
 
 /// Returns the shadow at `key` if the indexed fields in its device's record are outdated.
-pub(crate) fn outdated(shard: &Shard, key: &[u8]) -> Result<Option<(ClientId, Expired)>, Refused> {
+pub(crate) fn outdated_shadow(
+    shard: &Shard,
+    key: &[u8],
+) -> Result<Option<(ClientId, Expired)>, Refused> {
     let rules = &shard.common.config.rules;
     if let Some((client, kind)) = records::parse_shadow_key(key)
         && rules.shadow_fields.indexes_shadow(&kind)

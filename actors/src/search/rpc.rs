@@ -40,7 +40,7 @@ impl Rpc for ListDevices {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         fleet
-            .devices_of(&self.shards, self.filter, self.after, self.limit as usize)
+            .list_devices(&self.shards, self.filter, self.after, self.limit as usize)
             .await
     }
 }
@@ -65,7 +65,7 @@ impl Rpc for QueryDevices {
             ..self.filter
         };
         fleet
-            .devices_of(&self.shards, filter, self.after, self.limit as usize)
+            .list_devices(&self.shards, filter, self.after, self.limit as usize)
             .await
     }
 }
@@ -105,7 +105,7 @@ impl Rpc for CountClients {
     type Reply = Counts;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.counts_of(&self.shards)
+        fleet.count_clients(&self.shards)
     }
 }
 
@@ -117,7 +117,7 @@ pub struct CountDevices {
     /// The query of `filter`, which is not serialized with it.
     pub query: Option<Query>,
     /// The field to group by.
-    pub by: Option<String>,
+    pub group_by: Option<String>,
 }
 
 impl Rpc for CountDevices {
@@ -129,7 +129,7 @@ impl Rpc for CountDevices {
             ..self.filter
         };
         fleet
-            .tally_of(&self.shards, filter, self.by)
+            .tally_devices(&self.shards, filter, self.group_by)
             .await
             .map(Box::new)
     }
@@ -147,7 +147,10 @@ impl Rpc for CountAtSites {
     type Reply = Vec<u64>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(counts::at_sites(&fleet.owned(&self.shards)?, &self.sites))
+        Ok(counts::count_at_sites(
+            &fleet.require_owned_shards(&self.shards)?,
+            &self.sites,
+        ))
     }
 }
 
@@ -161,7 +164,9 @@ impl Rpc for ListQuarantined {
     type Reply = Vec<Quarantined>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(query::quarantined(&fleet.owned(&self.shards)?))
+        Ok(query::quarantined(
+            &fleet.require_owned_shards(&self.shards)?,
+        ))
     }
 }
 
@@ -185,7 +190,7 @@ impl Rpc for MapDevices {
             ..self.filter
         };
         let read =
-            move |shards: &[Arc<Shard>]| map::draw(shards, &filter, &self.view).map(Box::new);
+            move |shards: &[Arc<Shard>]| map::build_map(shards, &filter, &self.view).map(Box::new);
         fleet.read_all(&self.shards, read).await
     }
 }

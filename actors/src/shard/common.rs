@@ -94,10 +94,10 @@ pub(crate) struct Common {
     pub(crate) presence_totals: PresenceTotals,
     pub(crate) in_flight: Arc<PermitPool>,
     /// Number of request IDs that all shards remember for deduplication.
-    pub(crate) request_ids: Arc<AtomicUsize>,
+    pub(crate) request_id_count: Arc<AtomicUsize>,
     /// Limits in-flight connects.
-    pub(crate) connects: CongestionWindow,
-    pub(crate) awake: Arc<PermitPool>,
+    pub(crate) connect_window: CongestionWindow,
+    pub(crate) awake_permits: Arc<PermitPool>,
     /// Limits the number of devices with a retained heartbeat payload.
     pub(crate) heartbeat_permits: Arc<PermitPool>,
     pub(crate) streams: Streams,
@@ -133,12 +133,12 @@ impl Common {
             meters: Meters::new(),
             presence_totals: PresenceTotals::default(),
             in_flight: PermitPool::new(config.node_in_flight_max),
-            request_ids: Arc::default(),
-            connects: CongestionWindow::new(WindowLimits {
+            request_id_count: Arc::default(),
+            connect_window: CongestionWindow::new(WindowLimits {
                 latency_threshold: config.timeout_scale.apply(CONNECT_LIMITS.latency_threshold),
                 ..CONNECT_LIMITS
             }),
-            awake: PermitPool::new(config.awake_max),
+            awake_permits: PermitPool::new(config.awake_max),
             heartbeat_permits: PermitPool::new(config.last_heartbeats_max),
             streams: Streams::new(),
             contracts: ArcSwap::default(),
@@ -232,7 +232,7 @@ impl Common {
     /// Acquires a permit to wake an actor, evicting an idle actor if necessary.
     pub(crate) fn acquire_awake_permit(&self) -> Option<PoolPermit> {
         for _ in 0..EVICTION_ATTEMPTS_MAX {
-            if let Some(permit) = self.awake.try_acquire() {
+            if let Some(permit) = self.awake_permits.try_acquire() {
                 return Some(permit);
             }
             let idle = self.idle.lock().pop_front()?;

@@ -110,7 +110,8 @@ impl Shard {
         let Some(call) = call else {
             return lacks_permits;
         };
-        let lacks_ids = common.request_ids.load(Ordering::Relaxed) >= common.config.request_ids_max;
+        let lacks_ids =
+            common.request_id_count.load(Ordering::Relaxed) >= common.config.request_ids_max;
         // Rejecting the retry of an applied command would leave its outcome unknown.
         (lacks_permits || lacks_ids) && !self.dedup.contains(&call.id)
     }
@@ -220,7 +221,7 @@ impl Shard {
             let Ok(actor) = Device::wake(self, slot, supervisor) else {
                 return Err(Refused::Restarting);
             };
-            self.registry
+            self.slots_by_actor
                 .lock()
                 .insert(actor.get_id(), Arc::clone(slot));
             self.common.meters.wakes.increment(1);
@@ -357,7 +358,7 @@ impl Shard {
         drop(gate);
         if let Some(awake) = awake {
             if let Worker::Actor(actor) = &awake.worker {
-                self.registry.lock().remove(&actor.get_id());
+                self.slots_by_actor.lock().remove(&actor.get_id());
                 actor.stop(None);
                 self.common.meters.sleeps.increment(1);
             }
@@ -387,13 +388,13 @@ impl Shard {
 
     /// Unregisters an actor and returns its device's slot.
     pub(crate) fn unregister_actor(&self, actor: ActorId) -> Option<Arc<Slot>> {
-        self.registry.lock().remove(&actor)
+        self.slots_by_actor.lock().remove(&actor)
     }
 
     /// Unregisters all actors after they died with their supervisor. Their in-flight writes are in
     /// doubt.
     pub(crate) fn unregister_all_actors(&self) {
-        let orphans: Vec<_> = self.registry.lock().drain().collect();
+        let orphans: Vec<_> = self.slots_by_actor.lock().drain().collect();
         for (actor, slot) in orphans {
             slot.set_in_doubt(true);
             drop(slot.take_awake(actor));

@@ -80,7 +80,7 @@ impl Loader<'_> {
         std::mem::take(&mut self.0.state.lock().requested)
     }
 
-    pub(crate) fn hold(&self, client: &ClientId) {
+    pub(crate) fn mark_awaiting_will(&self, client: &ClientId) {
         self.0.state.lock().awaiting_will.insert(client.clone());
     }
 

@@ -67,13 +67,13 @@ pub(crate) struct Shard {
     pub(crate) common: Arc<Common>,
     pub(crate) table: RwLock<SlotTable>,
     /// Maps each awake actor to its device's slot.
-    pub(crate) registry: Mutex<HashMap<ActorId, Arc<Slot>>>,
+    pub(crate) slots_by_actor: Mutex<HashMap<ActorId, Arc<Slot>>>,
     pub(crate) failures: Mutex<FailureTable>,
     alarms: Mutex<Alarms>,
     /// Records with a change that the state machine does not persist (a stale session), one per
     /// such session. Recovery derives the change again after a crash, but it must survive the
     /// actor's sleep.
-    volatile: Mutex<BTreeMap<ClientId, Arc<DeviceRecord>>>,
+    volatile_records: Mutex<BTreeMap<ClientId, Arc<DeviceRecord>>>,
     pub(crate) in_flight: Arc<PermitPool>,
     /// Counts the timer commands among `in_flight`. The timer task applies the limit.
     pub(crate) timers_in_flight: Arc<PermitPool>,
@@ -131,13 +131,13 @@ impl Shard {
             id,
             common: Arc::clone(common),
             table: RwLock::default(),
-            registry: Mutex::default(),
+            slots_by_actor: Mutex::default(),
             failures: Mutex::default(),
             alarms: Mutex::new(Alarms::new(common.clock.tick())),
-            volatile: Mutex::default(),
+            volatile_records: Mutex::default(),
             in_flight: PermitPool::new(common.config.shard_in_flight_max),
             timers_in_flight: PermitPool::new(usize::MAX),
-            dedup: Arc::new(DedupIndex::new(Arc::clone(&common.request_ids))),
+            dedup: Arc::new(DedupIndex::new(Arc::clone(&common.request_id_count))),
             executions: Inbox::default(),
             sweeps: GatewaySweeps::default(),
             gateway_counts: GatewayCounts::default(),
@@ -260,7 +260,7 @@ impl Shard {
     /// Scans up to `limit` slots after an ID for the clients of one gateway incarnation. Also
     /// returns a cursor if there may be more. Skipping the clients of other gateways must be very
     /// cheap.
-    pub(crate) fn clients_of(
+    pub(crate) fn clients_on_gateway(
         &self,
         incarnation_id: u32,
         after: Option<&ClientId>,
@@ -298,12 +298,12 @@ impl Shard {
 
     /// Returns the client's in-memory record that is newer than the stored one.
     pub(crate) fn volatile(&self, client: &ClientId) -> Option<Arc<DeviceRecord>> {
-        self.volatile.lock().get(client).map(Arc::clone)
+        self.volatile_records.lock().get(client).map(Arc::clone)
     }
 
     /// Sets the in-memory record, or clears it when the stored record is current.
     pub(crate) fn set_volatile(&self, client: &ClientId, record: Option<Arc<DeviceRecord>>) {
-        let mut volatile = self.volatile.lock();
+        let mut volatile = self.volatile_records.lock();
         match record {
             Some(record) => volatile.insert(client.clone(), record),
             None => volatile.remove(client),
@@ -315,7 +315,7 @@ impl Shard {
         let before = self
             .gateway_counts
             .update(|| slot.client_entry(), || slot.clear());
-        self.common.presence_totals.moved(before, None);
+        self.common.presence_totals.record_transition(before, None);
         self.common.relays.set(slot.id(), None);
         self.index.write().remove(slot.id().as_str());
         self.config_tally
@@ -330,7 +330,9 @@ impl Shard {
     /// Reschedules an alarm that could not be delivered.
     pub(crate) fn reschedule_alarm(&self, device: &ClientId, delay: Duration, alarm: Alarm) {
         let due_at = self.common.clock.tick() + delay;
-        self.alarms.lock().set_again(device.clone(), due_at, alarm);
+        self.alarms
+            .lock()
+            .set_if_absent(device.clone(), due_at, alarm);
     }
 
     pub(crate) fn take_due_alarms(&self, now: Tick, limit: usize) -> Vec<(ClientId, Alarm)> {
@@ -347,7 +349,7 @@ impl Shard {
         // Keep in-memory state only for the directly following term. Otherwise another owner may
         // have had newer state.
         if successor_term != term.0 {
-            self.volatile.lock().clear();
+            self.volatile_records.lock().clear();
             self.last_heartbeats.clear();
             self.reset_latest_values();
         }
@@ -398,7 +400,7 @@ impl Shard {
         self.recovered.store(0, Ordering::Release);
         self.has_served.store(false, Ordering::Release);
 
-        self.volatile.lock().clear();
+        self.volatile_records.lock().clear();
         self.last_heartbeats.clear();
         self.reset_latest_values();
         self.sweeps.clear();

@@ -217,11 +217,11 @@ impl Slot {
     }
 
     pub(crate) fn is_stored(&self) -> bool {
-        self.has(STORED)
+        self.has_flag(STORED)
     }
 
     pub(crate) fn is_device(&self) -> bool {
-        self.has(DEVICE)
+        self.has_flag(DEVICE)
     }
 
     /// Returns the interned ID of the gateway incarnation that holds, or may hold, the connection.
@@ -252,7 +252,7 @@ impl Slot {
     }
 
     pub(crate) fn is_in_doubt(&self) -> bool {
-        self.has(IN_DOUBT)
+        self.has_flag(IN_DOUBT)
     }
 
     /// Sets whether the outcome of the last write is unknown.
@@ -328,7 +328,7 @@ impl Slot {
             .then(|| (self.is_device(), self.presence()))
     }
 
-    fn has(&self, flag: u8) -> bool {
+    fn has_flag(&self, flag: u8) -> bool {
         self.flags.load(Ordering::Acquire) & flag != 0
     }
 }

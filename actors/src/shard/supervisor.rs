@@ -62,12 +62,13 @@ fn on_actor_failed(shard: &Arc<Shard>, actor: ActorId, message: &str) {
 pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, message: &str) {
     let common = &shard.common;
     let now = common.clock.tick();
-    let wall = common.clock.wall();
+    let wall_time = common.clock.wall();
     let policy = &common.config.restart;
-    let directive = shard
-        .failures
-        .lock()
-        .record_failure(slot.id(), message, policy, now, wall);
+    let directive =
+        shard
+            .failures
+            .lock()
+            .record_failure(slot.id(), message, policy, now, wall_time);
 
     let mode = match directive {
         Directive::RestartAfter(_) => GateMode::BackingOff,
@@ -94,7 +95,7 @@ pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, messag
             common.meters.quarantines.increment(1);
             common
                 .feed
-                .publish(wall, slot.id().clone(), FleetEventKind::Quarantined);
+                .publish(wall_time, slot.id().clone(), FleetEventKind::Quarantined);
         },
     }
 }

@@ -44,12 +44,12 @@ impl<C: Default> ShardWriter<C> {
     /// Takes the lock in FIFO order. On return, the rows include every earlier write that will ever commit.
     pub(crate) async fn lock<'a>(&'a self, shard: &'a Shard) -> Result<WriteGuard<'a, C>, Refused> {
         let mut guard = self.lock_cache(shard).await?;
-        guard.settle().await?;
+        guard.resolve_in_doubt().await?;
         Ok(guard)
     }
 
     /// Takes the lock without a barrier, so that cached values stay readable while the shard rejects writes. Call
-    /// [`WriteGuard::settle`] after a cache miss.
+    /// [`WriteGuard::resolve_in_doubt`] after a cache miss.
     pub(crate) async fn lock_cache<'a>(
         &'a self,
         shard: &'a Shard,
@@ -109,7 +109,7 @@ impl<C> WriteGuard<'_, C> {
     }
 
     /// Commits a barrier if an earlier proposal may still commit.
-    pub(crate) async fn settle(&mut self) -> Result<(), Refused> {
+    pub(crate) async fn resolve_in_doubt(&mut self) -> Result<(), Refused> {
         if self.state.is_in_doubt {
             // No row has this key.
             self.commit(vec![Write::delete(Table::Device, [0])]).await?;

@@ -64,12 +64,12 @@ struct SiteTaskRunner {
 impl SiteTaskRunner {
     async fn queue_full_sync(&self, generation: u64) -> Result<(), Refused> {
         let mark = self.mark().unwrap_or(SiteMark {
-            end: self.link.end,
-            filled: 0,
+            side: self.link.side,
+            full_sync_generation: 0,
             is_silent: false,
-            is_shown: true,
+            is_propagated: true,
         });
-        if mark.filled == generation {
+        if mark.full_sync_generation == generation {
             return Ok(());
         }
 
@@ -89,25 +89,29 @@ impl SiteTaskRunner {
         )
         .await?;
 
-        let filled = generation;
-        self.store(SiteMark { filled, ..mark }).await
+        let full_sync_generation = generation;
+        self.store(SiteMark {
+            full_sync_generation,
+            ..mark
+        })
+        .await
     }
 
     async fn set_silent(&self, is_silent: bool) -> Result<(), Refused> {
-        let is_due = |mark: &SiteMark| mark.is_silent != is_silent || !mark.is_shown;
+        let is_due = |mark: &SiteMark| mark.is_silent != is_silent || !mark.is_propagated;
         let Some(mut mark) = self.mark().filter(is_due) else {
             return Ok(());
         };
 
         mark.is_silent = is_silent;
-        mark.is_shown = false;
+        mark.is_propagated = false;
         // Even if the commit's outcome is unknown, the next run must not consider this one
         // complete.
         self.cache_mark(Some(mark));
         self.store(mark).await?;
 
         self.refresh_devices().await?;
-        mark.is_shown = true;
+        mark.is_propagated = true;
         self.store(mark).await
     }
 
@@ -158,7 +162,7 @@ impl SiteTaskRunner {
         let mut devices: BTreeSet<_> = busy.filter_map(|slot| slot.id().as_device()).collect();
         let index = self.shard.index.read();
         let is_site = |value: Value<'_>| value == Value::Text(&self.link.site);
-        let matching = match self.link.end {
+        let matching = match self.link.side {
             SyncSide::Site => index.all(),
             SyncSide::Cloud => index.all().filter_field(&Field::Site, &is_site),
         };
@@ -172,7 +176,7 @@ impl SiteTaskRunner {
 
     fn cache_mark(&self, mark: Option<SiteMark>) {
         let site = self.link.site.clone();
-        self.shard.sites.change(|marks| {
+        self.shard.sites.update(|marks| {
             match mark {
                 Some(mark) => marks.insert(site, mark),
                 None => marks.remove(&site),
@@ -199,7 +203,7 @@ fn build_full_sync(
     let mut changes = SiteWrites::new(shard_rows, link, now);
     let entries = lists::replication::entries(shard_rows, &link.site)?;
     let mut items = devices.into_iter().map(SyncItem::Device).chain(entries);
-    items.try_for_each(|item| changes.review(item))?;
+    items.try_for_each(|item| changes.queue_review(item))?;
     changes.resend(None)?;
 
     let mut writes = changes.writes;
@@ -229,7 +233,7 @@ pub(crate) async fn apply_receipts(
     let term = shard.term()?;
     let mut changes = SiteWrites::new(shard_rows, link, shard.common.clock.shared());
     let prefix = rows::site_prefix(&link.site);
-    let mut unknown = BTreeSet::new();
+    let mut unknown_devices = BTreeSet::new();
 
     for (ticket, verdict) in receipts.iter().filter(|(value, _)| value.shard == shard.id) {
         let key = [prefix.as_bytes(), &ticket.key].concat();
@@ -242,13 +246,13 @@ pub(crate) async fn apply_receipts(
                     .map(|value| rows::decode(shard_rows, &value))
                     .transpose()?
                 {
-                    unknown.extend(item.device().cloned());
+                    unknown_devices.extend(item.device().cloned());
                 }
             },
         }
     }
 
-    unknown
+    unknown_devices
         .iter()
         .try_for_each(|device| changes.resend(Some(device)))?;
     let writes = changes.writes;

@@ -31,7 +31,7 @@ pub(crate) fn filter_device_record(record: Option<&DeviceRecord>) -> Option<&Dev
 }
 
 /// Returns the link of a device. For a deleted device, returns its link at the time of deletion.
-pub(crate) fn party_of(
+pub(crate) fn linked_site_of(
     shard: &Shard,
     device: &DeviceId,
     record: Option<&DeviceRecord>,
@@ -40,7 +40,7 @@ pub(crate) fn party_of(
         return Ok(shard.sites.linked_site(record.attributes.site.as_deref()));
     }
     let home_site: Option<String> =
-        rows::get(shard.rows(), Table::Replica, &rows::home_key(device))?;
+        rows::get(shard.rows(), Table::Replica, &rows::home_site_key(device))?;
     Ok(home_site.and_then(|site| shard.sites.linked_site(Some(&site))))
 }
 
@@ -61,15 +61,15 @@ pub(crate) fn writes(
         return Ok(Vec::new());
     };
 
-    let from = party_of(shard, &device, before)?;
+    let from = linked_site_of(shard, &device, before)?;
     let to = match after {
-        Some(_) => party_of(shard, &device, after)?,
+        Some(_) => linked_site_of(shard, &device, after)?,
         None => from.clone(),
     };
 
     let mut writes = Vec::new();
     if let Some(from) = &from {
-        let home_key = rows::home_key(&device);
+        let home_key = rows::home_site_key(&device);
         match (before, after) {
             (Some(_), None) => writes.push(rows::put(Table::Replica, home_key, &from.site)?),
             (None, Some(_)) => writes.push(Write::delete(Table::Replica, home_key)),
@@ -77,7 +77,7 @@ pub(crate) fn writes(
         }
         if to.as_ref() != Some(from) {
             let mut changes = SiteWrites::new(shard.rows(), from, now);
-            changes.review(SyncItem::Device(device.clone()))?;
+            changes.queue_review(SyncItem::Device(device.clone()))?;
             writes.append(&mut changes.writes);
         }
     }
@@ -87,16 +87,16 @@ pub(crate) fn writes(
         // In the cloud, the presence that the site reports applies again once the device is no
         // longer directly connected.
         let is_local = |record: Option<&DeviceRecord>| record.is_some_and(DeviceRecord::is_local);
-        if from != to || (link.end == SyncSide::Cloud && is_local(before) && !is_local(after)) {
-            changes.review(SyncItem::Device(device.clone()))?;
+        if from != to || (link.side == SyncSide::Cloud && is_local(before) && !is_local(after)) {
+            changes.queue_review(SyncItem::Device(device.clone()))?;
         }
-        observe(&mut changes, change, &device, link.end, before, after)?;
+        track_changed_items(&mut changes, change, &device, link.side, before, after)?;
         writes.append(&mut changes.writes);
     }
     Ok(writes)
 }
 
-fn observe(
+fn track_changed_items(
     changes: &mut SiteWrites<'_>,
     change: &PendingChange<'_>,
     device: &DeviceId,

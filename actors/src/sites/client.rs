@@ -65,7 +65,7 @@ impl SiteStore {
     }
 
     /// Creates, updates or removes a link. Calls `change` again after a conflict.
-    pub async fn change<T>(
+    pub async fn update_link<T>(
         &self,
         site: &str,
         mut change: impl FnMut(&mut Option<Link>) -> T,
@@ -146,7 +146,11 @@ impl SiteStore {
 
     /// Queues all state of a device that the peer may lack. Returns whether the device belongs to
     /// the site.
-    pub async fn review(&self, link: &LinkedSite, device: &DeviceId) -> Result<bool, Refused> {
+    pub async fn reconcile_device(
+        &self,
+        link: &LinkedSite,
+        device: &DeviceId,
+    ) -> Result<bool, Refused> {
         let request = RunDeviceJob {
             device: device.clone(),
             job: Job::Review(link.clone()),
@@ -200,16 +204,16 @@ impl SiteStore {
     }
 
     /// Appends a conflict to the log, and also to the peer's log if it was detected here.
-    pub async fn log(
+    pub async fn log_conflict(
         &self,
         link: &LinkedSite,
         conflict: Conflict,
-        was_found_here: bool,
+        is_local: bool,
     ) -> Result<(), Refused> {
         let request = LogConflict {
-            party: link.clone(),
+            link: link.clone(),
             conflict,
-            was_found_here,
+            is_local,
         };
         self.0.0.call(request).await.map(drop)
     }
@@ -231,7 +235,7 @@ impl SiteStore {
             .call_all(
                 &LinkedSite {
                     site,
-                    end: sync_side,
+                    side: sync_side,
                 },
                 &task,
             )
@@ -305,7 +309,7 @@ impl SiteStore {
     ) -> Result<Vec<T>, Refused> {
         let request = |shards| RunShardTask {
             shards,
-            party: link.clone(),
+            link: link.clone(),
             task: task.clone(),
         };
         let responses = self.0.0.scatter(request).await?;

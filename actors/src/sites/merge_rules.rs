@@ -22,7 +22,7 @@ pub(crate) fn reconcile_incoming(
     let may_write = |path: &str, text: Option<&str>| match item {
         SyncItem::Device(_) => {
             text.is_none_or(|text| content::is_valid_record_field(path, text))
-                && !(side == SyncSide::Cloud && incoming.guarded.contains(path))
+                && !(side == SyncSide::Cloud && incoming.protected_fields.contains(path))
         },
         SyncItem::Shadow(..) => text.is_none_or(|text| content::is_valid_shadow_field(path, text)),
         SyncItem::Presence(_)

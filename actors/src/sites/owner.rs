@@ -38,7 +38,7 @@ pub(super) fn links(
     shard.ensure_term(term).map(|()| (links, restores))
 }
 
-pub(super) async fn swap(
+pub(super) async fn swap_link(
     shard: &Shard,
     site: &str,
     (before, after): (Option<Link>, Option<Link>),
@@ -90,13 +90,13 @@ pub(super) async fn run_on_shards(
                 .map(SiteResponse::Conflicts)
         },
         Task::Settle(receipts) => {
-            let owned_shards = fleet.owned(shards)?.into_iter();
+            let owned_shards = fleet.require_owned_shards(shards)?.into_iter();
             try_join_all(owned_shards.map(|shard| bulk::apply_receipts(shard, &link, &receipts)))
                 .await?;
             Ok(SiteResponse::Done(true))
         },
         Task::Fill(_) | Task::Show(_) | Task::Forget => {
-            let owned_shards = fleet.owned(shards)?.into_iter();
+            let owned_shards = fleet.require_owned_shards(shards)?.into_iter();
             let results = try_join_all(
                 owned_shards.map(|shard| bulk::run_site_task(shard, link.clone(), task.clone())),
             )
@@ -120,14 +120,14 @@ pub(super) async fn run_unassigned_job(
 
     let (writes, content) = match job {
         Job::Observe(item, content) => (
-            sync::observe_elsewhere(shard, &link, &item, &content)?,
+            sync::observe_external_item(shard, &link, &item, &content)?,
             None,
         ),
-        Job::Receive(_, incoming) if incoming.item.is_writable_by(link.end.other()) => {
+        Job::Receive(_, incoming) if incoming.item.is_writable_by(link.side.other()) => {
             let mut changes = SiteWrites::new(shard.rows(), &link, now);
             let mut stored = changes.load(&incoming.item)?;
             stored.replica =
-                merge_rules::reconcile_incoming(&stored.replica, &incoming, link.end, now, 0)
+                merge_rules::reconcile_incoming(&stored.replica, &incoming, link.side, now, 0)
                     .replica;
             let content = stored.replica.content();
             changes.store(stored, false)?;

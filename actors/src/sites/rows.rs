@@ -37,7 +37,8 @@ pub(crate) struct StoredReplica {
     pub(crate) replica: Replica,
     /// The timestamp in the key of the item's outbox entry, if any. Increases with every write of
     /// this row.
-    pub(crate) queued: u64,
+    #[serde(rename = "queued")]
+    pub(crate) queued_at: u64,
 }
 
 /// An outbox entry. The variant order is part of the storage format.
@@ -124,7 +125,7 @@ pub(crate) fn marks(rows: Rows<'_>) -> Result<BTreeMap<String, SiteMark>, Refuse
     by_site(rows, MARK)
 }
 
-pub(crate) fn home_key(device: &DeviceId) -> String {
+pub(crate) fn home_site_key(device: &DeviceId) -> String {
     format!("h{device}")
 }
 
@@ -218,7 +219,7 @@ impl<'a> SiteWrites<'a> {
         Ok(stored.unwrap_or_else(|| StoredReplica {
             item: item.clone(),
             replica: Replica::default(),
-            queued: 0,
+            queued_at: 0,
         }))
     }
 
@@ -227,7 +228,7 @@ impl<'a> SiteWrites<'a> {
     }
 
     fn entry_key(&self, stored: &StoredReplica) -> Vec<u8> {
-        OutboxEntry::Item(stored.item.clone()).key(&self.link.site, stored.queued)
+        OutboxEntry::Item(stored.item.clone()).key(&self.link.site, stored.queued_at)
     }
 
     /// Returns whether the item awaits acknowledgment.
@@ -252,7 +253,7 @@ impl<'a> SiteWrites<'a> {
     /// Removes the device from the site, if it belonged to it.
     pub(crate) fn move_out(&mut self, record: &SyncItem) -> Result<(), Refused> {
         let mut stored = self.load(record)?;
-        if stored.replica.observe(None, self.link.end, self.now) {
+        if stored.replica.observe(None, self.link.side, self.now) {
             self.store_moved(stored)?;
         }
         Ok(())
@@ -275,14 +276,14 @@ impl<'a> SiteWrites<'a> {
         mut stored: StoredReplica,
         entry: Option<&OutboxEntry>,
     ) -> Result<(), Refused> {
-        if stored.queued > 0 {
+        if stored.queued_at > 0 {
             let old_key = self.entry_key(&stored);
             self.writes.push(Write::delete(Table::Outbox, old_key));
         }
-        stored.queued = self.now.millis().max(stored.queued + 1);
+        stored.queued_at = self.now.millis().max(stored.queued_at + 1);
         if let Some(entry) = entry {
             self.writes
-                .push(entry.queue(&self.link.site, stored.queued)?);
+                .push(entry.queue(&self.link.site, stored.queued_at)?);
         }
 
         let row = put(Table::Replica, self.key(&stored.item), &stored)?;
@@ -297,7 +298,7 @@ impl<'a> SiteWrites<'a> {
         content: Option<&Content>,
     ) -> Result<(), Refused> {
         let mut stored = self.load(item)?;
-        if stored.replica.observe(content, self.link.end, self.now) {
+        if stored.replica.observe(content, self.link.side, self.now) {
             self.store(stored, true)?;
         }
         Ok(())
@@ -309,7 +310,7 @@ impl<'a> SiteWrites<'a> {
             .push(Write::delete(Table::Replica, self.key(item)));
     }
 
-    pub(crate) fn review(&mut self, item: SyncItem) -> Result<(), Refused> {
+    pub(crate) fn queue_review(&mut self, item: SyncItem) -> Result<(), Refused> {
         let entry = OutboxEntry::Review(item).queue(&self.link.site, self.now.millis())?;
         self.writes.push(entry);
         Ok(())
@@ -322,9 +323,13 @@ impl<'a> SiteWrites<'a> {
         let link = self.link;
         let prefix = replica_prefix(&link.site, device);
         scan_while(rows, Table::Replica, &prefix, None, |_, value| {
-            let StoredReplica { item, queued, .. } = decode(rows, value)?;
+            let StoredReplica {
+                item,
+                queued_at: queued,
+                ..
+            } = decode(rows, value)?;
             // The cloud echoes presence, so that a restored site can correct what it no longer knows.
-            if item.is_writable_by(link.end) || matches!(item, SyncItem::Presence(_)) {
+            if item.is_writable_by(link.side) || matches!(item, SyncItem::Presence(_)) {
                 self.writes
                     .push(OutboxEntry::Item(item).queue(&link.site, queued)?);
             }
@@ -342,16 +347,20 @@ impl<'a> SiteWrites<'a> {
         let mut conflicts = field_conflicts
             .into_iter()
             .map(|conflict| Conflict::new(item, conflict, now));
-        conflicts.try_for_each(|conflict| self.log(&conflict, true))
+        conflicts.try_for_each(|conflict| self.log_conflict(&conflict, true))
     }
 
-    pub(crate) fn log(&mut self, conflict: &Conflict, was_found_here: bool) -> Result<(), Refused> {
+    pub(crate) fn log_conflict(
+        &mut self,
+        conflict: &Conflict,
+        is_local: bool,
+    ) -> Result<(), Refused> {
         let site = &self.link.site;
         let position = conflict.position();
         metrics::counter!(SITE_CONFLICTS).increment(1);
         let row = put(Table::Conflict, site_prefix(site) + &position, conflict)?;
         self.writes.push(row);
-        if was_found_here {
+        if is_local {
             self.writes
                 .push(OutboxEntry::Conflict(position).queue(site, conflict.at.millis())?);
         }

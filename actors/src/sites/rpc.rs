@@ -60,7 +60,7 @@ responses! {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkedSite {
     pub site: String,
-    pub end: SyncSide,
+    pub side: SyncSide,
 }
 
 /// Identifies an outbox entry. Each change of an item gets a new ticket.
@@ -95,8 +95,8 @@ impl Change {
 
     /// Upper bound on the encoded size, including the ticket.
     pub fn weight(&self) -> usize {
-        let names = 2 * crate::sites::rows::item_key(self.item()).len();
-        names
+        let key_bytes = 2 * rows::item_key(self.item()).len();
+        key_bytes
             + match self {
                 Self::Item { replica, .. } => replica.estimated_size(),
                 Self::Conflict(conflict) => conflict.estimated_size(),
@@ -156,7 +156,7 @@ pub struct Incoming {
     /// The shadow version.
     pub version: u64,
     /// Record fields that grant permissions. A site cannot add or remove them in the cloud.
-    pub guarded: BTreeSet<String>,
+    pub protected_fields: BTreeSet<String>,
 }
 
 /// The next batch from an outbox.
@@ -213,7 +213,7 @@ impl Rpc for SwapLink {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_by_id(LINK_SHARD).ok_or(Refused::NotOwner)?;
-        Box::pin(owner::swap(&shard, &self.site, *self.links)).await
+        Box::pin(owner::swap_link(&shard, &self.site, *self.links)).await
     }
 }
 
@@ -240,7 +240,7 @@ impl Rpc for CountBacklog {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunShardTask {
     pub shards: Vec<ShardId>,
-    pub party: LinkedSite,
+    pub link: LinkedSite,
     pub task: Task,
 }
 
@@ -251,7 +251,7 @@ impl Rpc for RunShardTask {
         Box::pin(owner::run_on_shards(
             fleet,
             &self.shards,
-            self.party,
+            self.link,
             self.task,
         ))
         .await
@@ -281,9 +281,9 @@ impl Rpc for RunDeviceJob {
 /// Logs a conflict in the item's shard. If it was found locally, also queues it for the other end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogConflict {
-    pub party: LinkedSite,
+    pub link: LinkedSite,
     pub conflict: Conflict,
-    pub was_found_here: bool,
+    pub is_local: bool,
 }
 
 impl Rpc for LogConflict {
@@ -291,13 +291,13 @@ impl Rpc for LogConflict {
 
     fn target(&self) -> Target<'_> {
         let device = self.conflict.item.device();
-        Target::key(device.map_or(self.party.site.as_str(), DeviceId::as_str))
+        Target::key(device.map_or(self.link.site.as_str(), DeviceId::as_str))
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = self.target().shard(fleet).ok_or(Refused::NotOwner)?;
-        let mut changes = SiteWrites::new(shard.rows(), &self.party, self.conflict.at);
-        changes.log(&self.conflict, self.was_found_here)?;
+        let mut changes = SiteWrites::new(shard.rows(), &self.link, self.conflict.at);
+        changes.log_conflict(&self.conflict, self.is_local)?;
         bulk::commit(shard, shard.term()?, changes.writes).await?;
         Ok(true)
     }

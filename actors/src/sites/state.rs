@@ -19,12 +19,15 @@ use crate::shard::writer::ShardWriter;
 /// A shard's sync state for one site. The layout is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SiteMark {
-    pub(crate) end: SyncSide,
+    #[serde(rename = "end")]
+    pub(crate) side: SyncSide,
     /// The generation for which a full sync was queued.
-    pub(crate) filled: u64,
+    #[serde(rename = "filled")]
+    pub(crate) full_sync_generation: u64,
     /// Whether the site is silent. `is_shown` is set once all its devices reflect this value.
     pub(crate) is_silent: bool,
-    pub(crate) is_shown: bool,
+    #[serde(rename = "is_shown")]
+    pub(crate) is_propagated: bool,
 }
 
 /// The sync state of all sites that a shard tracks.
@@ -60,7 +63,7 @@ impl SiteMarks {
         let marks = self.marks.read();
         let local = marks
             .first_key_value()
-            .filter(|(_, mark)| mark.end == SyncSide::Site);
+            .filter(|(_, mark)| mark.side == SyncSide::Site);
         local.map(|(site, _)| site.clone())
     }
 
@@ -74,18 +77,18 @@ impl SiteMarks {
             let sync_side = SyncSide::Site;
             return self.local_site().map(|site| LinkedSite {
                 site,
-                end: sync_side,
+                side: sync_side,
             });
         };
-        let sync_side = self.get(site)?.end;
+        let sync_side = self.get(site)?.side;
         let site = site.to_owned();
         Some(LinkedSite {
             site,
-            end: sync_side,
+            side: sync_side,
         })
     }
 
-    pub(crate) fn change(&self, change: impl FnOnce(&mut BTreeMap<String, SiteMark>)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut BTreeMap<String, SiteMark>)) {
         let mut marks = self.marks.write();
         change(&mut marks);
         self.has_any.store(!marks.is_empty(), Ordering::SeqCst);

@@ -41,15 +41,15 @@ fn replica() -> Replica {
 
 fn conflict() -> Conflict {
     let side = |end, value| ConflictingWrite {
-        end,
+        side: end,
         at: NOW,
         value,
     };
     let clash = FieldConflict {
-        member: "/m".to_owned(),
-        why: ConflictReason::CloudOwns,
-        kept: side(SyncSide::Cloud, Some("1".to_owned())),
-        lost: side(SyncSide::Site, None),
+        pointer: "/m".to_owned(),
+        reason: ConflictReason::CloudOwns,
+        winner: side(SyncSide::Cloud, Some("1".to_owned())),
+        loser: side(SyncSide::Site, None),
     };
     Conflict::new(
         &SyncItem::Resource("k".to_owned(), "n".to_owned()),
@@ -96,15 +96,15 @@ fn site_row_encoding_is_stable() {
         )),
         hex(&Link::new(Role::Site(cloud), NOW)),
         hex(&SiteMark {
-            end: SyncSide::Cloud,
-            filled: 3,
+            side: SyncSide::Cloud,
+            full_sync_generation: 3,
             is_silent: true,
-            is_shown: false,
+            is_propagated: false,
         }),
         hex(&StoredReplica {
             item: SyncItem::Ban(device("d")),
             replica: replica(),
-            queued: 6,
+            queued_at: 6,
         }),
         hex(&conflict()),
     ];
@@ -135,7 +135,7 @@ fn site_rpc_encoding_is_stable() {
     let (site, shards) = ("s".to_owned(), vec![ShardId(4)]);
     let party = LinkedSite {
         site: site.clone(),
-        end: SyncSide::Cloud,
+        side: SyncSide::Cloud,
     };
     let (item, ticket) = (
         SyncItem::Ban(device("d")),
@@ -156,7 +156,7 @@ fn site_rpc_encoding_is_stable() {
         item: item.clone(),
         replica: replica(),
         version: 7,
-        guarded: ["g".to_owned()].into(),
+        protected_fields: ["g".to_owned()].into(),
     };
     let jobs = vec![
         Job::Receive(party.clone(), Box::new(incoming)),
@@ -177,7 +177,7 @@ fn site_rpc_encoding_is_stable() {
         }),
         SiteRequest::ShardTask(RunShardTask {
             shards,
-            party: party.clone(),
+            link: party.clone(),
             task: Task::Forget,
         }),
         SiteRequest::DeviceJob(RunDeviceJob {
@@ -185,9 +185,9 @@ fn site_rpc_encoding_is_stable() {
             job: Job::Show(party.clone()),
         }),
         SiteRequest::LogConflict(LogConflict {
-            party: party.clone(),
+            link: party.clone(),
             conflict: conflict(),
-            was_found_here: true,
+            is_local: true,
         }),
         SiteRequest::SiteJob(RunSiteJob {
             site: site.clone(),

@@ -29,7 +29,7 @@ use crate::{
 #[derive(Default)]
 pub struct TapOutcome {
     /// If set, the publisher is not told that there were no matching subscribers.
-    pub is_taken: bool,
+    pub is_matched: bool,
     /// The message reached a stream through basic ingest and is not delivered to subscribers.
     pub is_consumed: bool,
     /// The writes that the acknowledgment waits for.
@@ -82,7 +82,7 @@ impl FleetRouter {
         let streams = inner.fleet.common.streams.all();
         for running in streams.iter().filter(|running| !running.stream.is_disabled) {
             if let Some(decoded) = running.stream.decode_message(message, author) {
-                outcome.is_taken = true;
+                outcome.is_matched = true;
                 inner.dispatch_decoded(running, message, decoded, None, &mut outcome.writes);
             }
         }
@@ -97,7 +97,7 @@ impl FleetRouter {
                 .find(|running| *running.stream.name == *F2_SENSORS)
             && !running.stream.is_disabled
         {
-            outcome.is_taken = true;
+            outcome.is_matched = true;
             let spool = inner.queue_frame(running, topic, message, outcome.writes.is_awaited);
             outcome.writes.spooled.extend(spool);
         }
@@ -200,7 +200,7 @@ impl Inner {
         }
 
         running.meter.record_message(message, &decoded);
-        let offer = StreamOutput {
+        let output = StreamOutput {
             stream: &running.stream.name,
             sinks: &running.stream.sinks,
             message,
@@ -208,7 +208,7 @@ impl Inner {
             reports: &decoded.reports,
             ids,
         };
-        let spooled = self.sinks.get().and_then(|sinks| sinks.offer(offer));
+        let spooled = self.sinks.get().and_then(|sinks| sinks.offer(output));
         writes.spooled.extend(spooled);
         self.enqueue_all(decoded.reports, is_for_history, writes);
     }

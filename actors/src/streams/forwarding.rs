@@ -169,7 +169,7 @@ impl ReportQueues {
             waiter.write.complete(result);
         }
         if !queue.waiters.is_empty() {
-            self.note_awaited();
+            self.record_awaited();
         } else if queue.waiters.capacity() > WAITERS_KEPT {
             queue.waiters = VecDeque::new();
         }
@@ -188,7 +188,7 @@ impl ReportQueues {
         self.has_work.notify_one();
     }
 
-    fn note_awaited(&self) {
+    fn record_awaited(&self) {
         if self.awaited_count.fetch_add(1, Relaxed) == 0 {
             self.has_awaited.notify_one();
         }
@@ -316,7 +316,7 @@ impl Inner {
                 write,
             };
             queue.waiters.push_back(waiter);
-            queues.note_awaited();
+            queues.record_awaited();
         }
         queue.waiting.push_back(Forwarded {
             report,
@@ -329,7 +329,7 @@ impl Inner {
     fn dispatch_batches(&self) -> Vec<(NodeId, Shipment)> {
         let mut shipments = Vec::new();
         let now = Instant::now();
-        let mut filling = BTreeMap::<NodeId, Shipment>::new();
+        let mut open_shipments = BTreeMap::<NodeId, Shipment>::new();
         for shard in self.fleet.shards.iter() {
             let Some((batch, bytes, is_awaited)) = self.next_batch(shard.id, now) else {
                 continue;
@@ -356,16 +356,16 @@ impl Inner {
                 Route::Remote(owner) => owner.node,
             };
 
-            let shipment = filling.entry(owner).or_default();
+            let shipment = open_shipments.entry(owner).or_default();
             shipment.bytes += bytes;
             shipment.is_awaited |= is_awaited;
             shipment.batches.push(batch);
             if shipment.bytes >= MESSAGE_BYTES {
-                shipments.extend(filling.remove_entry(&owner));
+                shipments.extend(open_shipments.remove_entry(&owner));
             }
         }
 
-        shipments.extend(filling);
+        shipments.extend(open_shipments);
         shipments
     }
 

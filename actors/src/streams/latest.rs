@@ -90,7 +90,7 @@ impl LatestTable {
     /// Stores a report's values and returns the number of evicted metrics.
     pub(crate) fn add(&mut self, report: &Report, is_registered: bool) -> Result<usize, Full> {
         if !is_registered {
-            self.admit(&report.device, report.received_at)?;
+            self.admit_unregistered(&report.device, report.received_at)?;
         } else if !self.unregistered.is_empty() {
             self.unregistered.remove(&report.device);
         }
@@ -99,7 +99,7 @@ impl LatestTable {
             return Ok(0);
         }
         if report.at != report.received_at || !self.arrivals.is_empty() {
-            self.note_arrival(report);
+            self.record_arrival(report);
         }
 
         if let Some(entry) = self.devices.get_mut(&report.device) {
@@ -118,7 +118,7 @@ impl LatestTable {
         Ok(0)
     }
 
-    fn note_arrival(&mut self, report: &Report) {
+    fn record_arrival(&mut self, report: &Report) {
         let Report {
             device,
             readings,
@@ -174,7 +174,7 @@ impl LatestTable {
         self.evicted.keys()
     }
 
-    fn note_evicted(&mut self, device: &DeviceId, last_report_at: Timestamp) {
+    fn record_eviction(&mut self, device: &DeviceId, last_report_at: Timestamp) {
         if self.evicted.len() >= EVICTED_MAX {
             tracing::warn!(
                 "a shard has too many unregistered IDs: charts need `include_deleted` for the oldest ones"
@@ -187,7 +187,7 @@ impl LatestTable {
         self.evicted.insert(device.clone(), last_report_at);
     }
 
-    fn admit(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
+    fn admit_unregistered(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
         if let Some(last_report_at) = self.unregistered.get_mut(device) {
             *last_report_at = now;
             return Ok(());
@@ -201,7 +201,7 @@ impl LatestTable {
             let silent: Vec<_> = self.unregistered.extract_if(is_silent).collect();
             for (silent, last_report_at) in silent {
                 if self.devices.remove(&silent).is_some() {
-                    self.note_evicted(&silent, last_report_at);
+                    self.record_eviction(&silent, last_report_at);
                 }
                 self.arrivals.remove(&silent);
                 self.removed.insert(silent);
@@ -263,16 +263,16 @@ impl LatestTable {
     pub(super) fn restore(&mut self, device: &DeviceId, saved: &SavedValues, is_unsaved: bool) {
         if saved.metrics.is_empty() {
             match saved.unregistered_at {
-                Some(last_report_at) => self.note_evicted(device, last_report_at),
+                Some(last_report_at) => self.record_eviction(device, last_report_at),
                 None => self.discard(device.clone()),
             }
             return;
         }
         if let Some(last_report_at) = saved.unregistered_at
             && !self.devices.contains_key(device)
-            && self.admit(device, last_report_at).is_err()
+            && self.admit_unregistered(device, last_report_at).is_err()
         {
-            self.note_evicted(device, last_report_at);
+            self.record_eviction(device, last_report_at);
             return self.discard(device.clone());
         }
 

@@ -29,8 +29,8 @@ pub(crate) struct Ingested {
 
 impl LocalFleet {
     /// Replaces the running streams.
-    pub fn adopt_streams(&self, streams: Vec<Stream>) {
-        self.common.streams.adopt(streams);
+    pub fn set_streams(&self, streams: Vec<Stream>) {
+        self.common.streams.replace_all(streams);
     }
 
     /// The profiles in force.
@@ -39,7 +39,7 @@ impl LocalFleet {
     }
 
     /// Attaches the history recorder. Only the first call has an effect.
-    pub fn record_to(&self, history: Arc<dyn HistoryPort>) {
+    pub fn attach_history(&self, history: Arc<dyn HistoryPort>) {
         if self.common.history.set(history).is_err() {
             tracing::warn!("a history recorder is already attached");
         }
@@ -47,7 +47,7 @@ impl LocalFleet {
 
     /// Visits the latest value of a metric for each local device. Blocks reports for one shard at a
     /// time.
-    pub fn each_latest(&self, metric: &str, mut visit: impl FnMut(&DeviceId, Latest)) {
+    pub fn for_each_latest(&self, metric: &str, mut visit: impl FnMut(&DeviceId, Latest)) {
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
             let table = shard.latest.read();
             for (device, values) in table.iter() {
@@ -175,7 +175,7 @@ impl LocalFleet {
             };
             match added {
                 Ok(0) => {},
-                Ok(evicted) => streams.evicted(&report, evicted),
+                Ok(evicted) => streams.record_eviction(&report, evicted),
                 Err(reason) => streams.dropped(&report, reason),
             }
 

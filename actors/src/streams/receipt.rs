@@ -23,9 +23,9 @@ pub struct Writes {
     pub history: Option<Receipt>,
     pub(crate) is_awaited: bool,
     /// The number of history writes so far.
-    count: usize,
+    history_write_count: usize,
     /// Set for a retry, which repeats only these history writes.
-    failed: Option<Vec<WriteId>>,
+    retry_ids: Option<Vec<WriteId>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,20 +49,20 @@ impl Writes {
         let failed = receipt.take_failed();
         (!failed.is_empty()).then(|| Self {
             history: Some(receipt.clone()),
-            failed: Some(failed),
+            retry_ids: Some(failed),
             ..Self::new(true)
         })
     }
 
     pub(crate) const fn is_retry(&self) -> bool {
-        self.failed.is_some()
+        self.retry_ids.is_some()
     }
 
     /// Adds a history write, if the publisher waits. A retry adds only those that failed.
     pub(crate) fn add_history_write(&mut self) -> Option<PendingWrite> {
-        let number = self.count;
-        self.count += 1;
-        let id = match &self.failed {
+        let number = self.history_write_count;
+        self.history_write_count += 1;
+        let id = match &self.retry_ids {
             Some(failed) => *failed.iter().find(|id| id.number == number)?,
             None => WriteId {
                 number,

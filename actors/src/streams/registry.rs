@@ -82,12 +82,12 @@ impl Streams {
             counter!(STREAM_DROPPED, "reason" => reason.label_and_message().0).increment(0);
         }
         let streams = Self(ArcSwap::default());
-        streams.adopt(Catalog::default().streams());
+        streams.replace_all(Catalog::default().streams());
         streams
     }
 
     /// Replaces the running streams.
-    pub(crate) fn adopt(&self, streams: Vec<Stream>) {
+    pub(crate) fn replace_all(&self, streams: Vec<Stream>) {
         let running = streams.into_iter().map(|stream| {
             let meter = self.meter(&stream.name);
             let meter = meter.unwrap_or_else(|| Arc::new(StreamMeter::new(&stream.name)));
@@ -130,7 +130,7 @@ impl Streams {
     }
 
     /// Counts a decoded message that could not be fully stored.
-    pub(crate) fn failed(&self, stream: &str, failure: Failure) {
+    pub(crate) fn record_failure(&self, stream: &str, failure: Failure) {
         if let Some(meter) = self.meter(stream) {
             meter.failures.add(1);
             *meter.last_failure.lock() = Some(failure);
@@ -138,8 +138,8 @@ impl Streams {
     }
 
     /// Counts the latest values that a report evicted.
-    pub(crate) fn evicted(&self, report: &Report, values: usize) {
-        counter!(STREAM_EVICTED).increment(values as u64);
+    pub(crate) fn record_eviction(&self, report: &Report, value_count: usize) {
+        counter!(STREAM_EVICTED).increment(value_count as u64);
         if let Some(meter) = self.meter(&report.stream) {
             let reason = format!(
                 "`{}` has more than {METRICS_MAX} metrics: the latest values of the oldest metrics are evicted",

@@ -51,7 +51,7 @@ impl History {
         for node in 1..=nodes {
             net.router(node)
                 .local()
-                .record_to(Arc::clone(&history) as _);
+                .attach_history(Arc::clone(&history) as _);
         }
         history
     }
@@ -70,7 +70,7 @@ impl History {
 fn publish(net: &TestCluster, node: u64, id: &str, payload: String) {
     let topic = format!("umbel/devices/{id}/telemetry");
     let message = Message::from_cluster(topic, payload.into(), Qos::AtMostOnce, net.clock.wall());
-    assert!(net.router(node).tap(&message, Author::Trusted).is_taken);
+    assert!(net.router(node).tap(&message, Author::Trusted).is_matched);
 }
 
 fn report(net: &TestCluster, node: u64, id: &str, n: u32) {
@@ -213,7 +213,7 @@ async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
     let mut left = Vec::new();
     net.router(2)
         .local()
-        .each_latest("n", |id, latest| left.push((id.clone(), latest.value)));
+        .for_each_latest("n", |id, latest| left.push((id.clone(), latest.value)));
     assert_eq!(left, [(device("high"), 80.0)]);
 }
 

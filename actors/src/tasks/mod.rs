@@ -45,7 +45,7 @@ pub enum Next {
 #[must_use]
 pub struct Task {
     name: &'static str,
-    first: Next,
+    first_run: Next,
     period: Option<Duration>,
     backoff: Option<Backoff>,
     trigger: Option<Box<dyn Trigger>>,
@@ -56,7 +56,7 @@ impl Task {
     pub fn new(name: &'static str) -> Self {
         Self {
             name,
-            first: Next::After(Duration::ZERO),
+            first_run: Next::After(Duration::ZERO),
             period: None,
             backoff: None,
             trigger: None,
@@ -71,7 +71,7 @@ impl Task {
 
     /// Delays the first run until the period has passed or the trigger fires.
     pub fn delayed(mut self) -> Self {
-        self.first = Next::Scheduled;
+        self.first_run = Next::Scheduled;
         self
     }
 
@@ -107,7 +107,7 @@ impl Task {
     }
 
     async fn run(mut self, mut job: Box<dyn Job>, mut status: Status) {
-        let mut next = self.first;
+        let mut next = self.first_run;
         while self.wait(next).await {
             let started_at = Instant::now();
             let result = AssertUnwindSafe(async { job.run().await })

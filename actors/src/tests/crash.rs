@@ -130,7 +130,10 @@ async fn five_failures_quarantine_the_device_until_an_operator_releases_it() {
     world.update("d", UPDATE).await.expect("served");
     switch.store(false, Ordering::SeqCst);
     for is_in in [true, false] {
-        let released = world.router.release(&client("poison")).await;
+        let released = world
+            .router
+            .release_from_quarantine(&client("poison"))
+            .await;
         assert_eq!(released, Ok(is_in));
     }
     assert_eq!(

@@ -189,7 +189,7 @@ async fn shutdown_rejects_new_requests_and_finishes_in_flight_ones() {
 
     let stop = tokio::spawn(running.shutdown(Duration::from_secs(10)));
     eventually("new work is refused", || {
-        router.local().client(&client("d")) == Err(Refused::Stopping)
+        router.local().client_view(&client("d")) == Err(Refused::Stopping)
     })
     .await;
 
@@ -222,18 +222,19 @@ async fn a_timed_out_connect_is_not_processed() {
             number,
             ..Default::default()
         },
-        again: false,
+        is_retry: false,
     };
     world.ledger.hold();
     let local = world.router.local();
     let (one, other) = (local.clone(), local.clone());
     let (first, late) = (world.connect_request(None), world.connect_request(None));
-    let first = tokio::spawn(async move { one.open(&client("d"), first, None).await });
+    let first = tokio::spawn(async move { one.open_session(&client("d"), first, None).await });
     eventually("the first is being committed", || {
         world.ledger.held_proposal_count() == 1
     })
     .await;
-    let late = tokio::spawn(async move { other.open(&client("d"), late, Some(call(1))).await });
+    let late =
+        tokio::spawn(async move { other.open_session(&client("d"), late, Some(call(1))).await });
     tokio::time::sleep(Duration::from_millis(60)).await;
     world.ledger.release();
     let first = first.await.expect("no panic").expect("admitted");
@@ -257,7 +258,7 @@ async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
             number,
             ..Default::default()
         },
-        again: false,
+        is_retry: false,
     };
     world.ledger.hold();
     let connects: Vec<_> = (0..1_000)
@@ -265,7 +266,7 @@ async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
             let (local, hello) = (world.router.local().clone(), world.connect_request(None));
             let open = async move {
                 let id = client(&number.to_string());
-                (local.open(&id, hello, Some(call(number))).await, id)
+                (local.open_session(&id, hello, Some(call(number))).await, id)
             };
             tokio::spawn(open)
         })
@@ -279,7 +280,12 @@ async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
     world.ledger.release();
     for connect in connects {
         let (opened, id) = connect.await.expect("no panic");
-        let is_known = world.router.local().client(&id).expect("read").is_some();
+        let is_known = world
+            .router
+            .local()
+            .client_view(&id)
+            .expect("read")
+            .is_some();
         assert_eq!(opened.is_ok(), is_known, "{id}: {opened:?}");
     }
 }
@@ -370,7 +376,7 @@ async fn shadow_requests_leave_permits_for_connects() {
 #[tokio::test]
 async fn a_queued_connect_is_cancelled_when_its_client_leaves() {
     let world = Fixture::new(fast_config()).await;
-    let window = &world.router.local().common.connects;
+    let window = &world.router.local().common.connect_window;
     let _all_permits: Vec<_> = std::iter::from_fn(|| window.try_acquire()).collect();
     let departure = CancellationToken::new();
     let id = client("d");

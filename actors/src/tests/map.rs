@@ -22,7 +22,8 @@ fn map_rpc_encoding_is_stable() {
     let device = DeviceId::parse("d").unwrap();
     let mut view = MapView::new(at(0.0), at(2.0), 3);
     view.sites.insert("s".to_owned(), at(1.0));
-    view.earlier.insert(device.clone(), Some(Presence::Stale));
+    view.past_presence
+        .insert(device.clone(), Some(Presence::Stale));
     let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
     record.attributes.site = Some("s".to_owned());
     let mut map = DeviceMap::default();

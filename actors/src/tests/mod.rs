@@ -228,7 +228,7 @@ impl Fixture {
 
     /// Returns the committed state of a device.
     pub(crate) fn view(&self, id: &str) -> DeviceView {
-        let view = self.router.local().client(&client(id));
+        let view = self.router.local().client_view(&client(id));
         view.expect("readable").expect("known")
     }
 
@@ -265,7 +265,7 @@ pub(crate) fn count(router: &FleetRouter, presence: Presence) -> usize {
 
 /// Counts this node's active actors.
 pub(crate) fn awake(router: &FleetRouter) -> usize {
-    router.local().common.awake.permits_in_use()
+    router.local().common.awake_permits.permits_in_use()
 }
 
 pub(crate) fn device(id: &str) -> DeviceId {

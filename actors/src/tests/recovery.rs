@@ -111,7 +111,7 @@ async fn expired_grace_periods_leave_the_log_to_a_connect_storm() {
     before.connect("d", None).await;
     let ledger = populate_ledger(before, 4, DEVICES).await;
     let world = Fixture::with_ledger(ledger, fast_config(), Arc::default()).await;
-    let window = &world.router.local().common.connects;
+    let window = &world.router.local().common.connect_window;
     let connects: Vec<_> = std::iter::from_fn(|| window.try_acquire()).collect();
 
     world.ledger.hold();
@@ -133,7 +133,7 @@ async fn a_storm_of_missed_evictions_causes_few_full_reconciliations() {
     for number in 0..500 {
         world.connect(&format!("d{number}"), None).await;
     }
-    let rounds = || world.router.0.next_number.load(Ordering::Relaxed);
+    let rounds = || world.router.0.next_request_number.load(Ordering::Relaxed);
     let before = rounds();
 
     for _ in 0..300 {

@@ -180,7 +180,11 @@ async fn devices_are_counted_by_site() {
     let world = Fixture::new(fast_config()).await;
     let counted = async || {
         let sites = ["hq", "plant", "HQ"].map(str::to_owned).to_vec();
-        world.router.devices_at(sites).await.expect("counted")
+        world
+            .router
+            .count_devices_at_sites(sites)
+            .await
+            .expect("counted")
     };
     for (id, patch) in [
         ("a", r#"{"site":"hq"}"#),

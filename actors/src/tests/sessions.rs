@@ -303,7 +303,7 @@ async fn a_disconnect_survives_a_term_change() {
     assert_eq!(refused, Err(Refused::Unavailable));
     world.ledger.set_term(shard, Some(umbel_core::ids::Term(7)));
     eventually("the disconnect is recorded", || {
-        let view = world.router.local().client(&client("d"));
+        let view = world.router.local().client_view(&client("d"));
         view.is_ok_and(|view| view.expect("known").record.presence == Presence::Offline)
     })
     .await;
@@ -316,7 +316,7 @@ async fn a_session_that_stayed_connected_through_a_change_of_term_stays_online()
     let shard = umbel_core::ids::ShardId::for_key("d", 4);
     world.ledger.set_term(shard, Some(umbel_core::ids::Term(7)));
     eventually("the shard serves again", || {
-        world.router.local().client(&client("d")).is_ok()
+        world.router.local().client_view(&client("d")).is_ok()
     })
     .await;
     let shards = &world.router.local().shards;

@@ -72,7 +72,7 @@ async fn with_contract(contract: Value) -> Fixture {
         changed_by: String::new(),
     };
     let types = Resources::from_iter([(Name::parse("oven").unwrap(), Arc::new(resource))]);
-    world.router.local().adopt_contracts(|| types.clone());
+    world.router.local().reload_contracts(|| types.clone());
     Box::pin(
         world
             .router

@@ -112,7 +112,7 @@ async fn f12_an_in_doubt_device_serves_reads_and_rejects_writes_with_storage_ful
     world.ledger.drop_responses(false);
     world.ledger.inject_error(None);
     eventually("the in-doubt write is resolved", || {
-        !shard.in_doubt.has(&client("d"))
+        !shard.in_doubt.contains(&client("d"))
     })
     .await;
     let update = world.update("d", DESIRED).await;
@@ -195,7 +195,7 @@ async fn a_term_change_drops_cached_shadows() {
     world.ledger.set_term(shard, Some(umbel_core::ids::Term(9)));
     let local = world.router.local();
     let until = tokio::time::Instant::now() + TEST_TIMEOUT;
-    while local.client(&client("d")).is_err() {
+    while local.client_view(&client("d")).is_err() {
         assert!(
             tokio::time::Instant::now() < until,
             "the shard was never recovered"
@@ -303,7 +303,10 @@ async fn g4_a_retry_does_not_apply_an_update_whose_conflict_was_published() {
         world.update("d", DESIRED).await.expect("served");
         let ahead = request(Verb::Update, r#"{"state":{"desired":{}},"version":2}"#);
         let id = crate::rpc::RequestId::default();
-        let call = Some(crate::rpc::Call { id, again });
+        let call = Some(crate::rpc::Call {
+            id,
+            is_retry: again,
+        });
         let reply = world.router.local().call_shadow(&device, ahead, call).await;
         assert!(matches!(reply, Ok(Reply::Rejected(_))), "{reply:?}");
     }

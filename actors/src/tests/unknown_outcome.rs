@@ -85,7 +85,7 @@ async fn assert_first_write_wins(create: impl AsyncFn(&FleetRouter, u8) -> bool)
 
 async fn create_value(router: &FleetRouter, value: u8) -> bool {
     let store = router.kv().expect("supported");
-    let stored = store.swap("k", None, value.to_string(), KvStore::FOREVER);
+    let stored = store.compare_and_swap("k", None, value.to_string(), KvStore::FOREVER);
     stored.await.expect("served") == Some(value.to_string())
 }
 
@@ -116,7 +116,7 @@ async fn controller_swap_sees_a_commit_with_unknown_outcome() {
             after: Some(Record::Index([value.into()].into())),
         };
         let store = router.controllers().expect("supported");
-        store.swap(change).await.expect("served")
+        store.compare_and_swap(change).await.expect("served")
     })
     .await;
 }

@@ -45,20 +45,20 @@ fn call() -> Call {
         boot: 2,
         number: 3,
     };
-    Call { id, again: true }
+    Call { id, is_retry: true }
 }
 
 pub(crate) fn entry() -> audit::Entry {
     audit::Entry {
-        stamp: audit::AuditId {
+        id: audit::AuditId {
             at: Timestamp::from_millis(5),
             origin: 6,
             number: 7,
         },
-        by: "anna".to_owned(),
-        proof: audit::AuditCredential::Token("t".to_owned()),
+        caller: "anna".to_owned(),
+        credential: audit::AuditCredential::Token("t".to_owned()),
         address: Some([127, 0, 0, 1].into()),
-        request: "r".to_owned(),
+        request_id: "r".to_owned(),
         verb: "change".to_owned(),
         kind: "device".to_owned(),
         name: Some("d".to_owned()),
@@ -86,11 +86,11 @@ fn client_requests() -> Vec<FleetRequest> {
             call: call(),
             client: client.clone(),
             connect: connect_request(Some(will("w", 1))),
-            ended: Some(end()),
+            previous_disconnect: Some(end()),
         })),
         FleetRequest::Disconnects(RecordDisconnects {
             shard,
-            ends: vec![(client.clone(), end())],
+            disconnects: vec![(client.clone(), end())],
         }),
         FleetRequest::ConnectionLost(MarkConnectionLost {
             client: client.clone(),
@@ -151,8 +151,8 @@ fn node_requests() -> Vec<FleetRequest> {
             is_first: true,
             is_last: false,
             connected: vec![(client.clone(), EPOCH)],
-            opening: vec![client.clone()],
-            ended: Vec::new(),
+            connecting: vec![client.clone()],
+            disconnects: Vec::new(),
         })),
         FleetRequest::ConnectionState(GetConnectionState {
             client: client.clone(),
@@ -209,11 +209,11 @@ fn audit_requests() -> Vec<FleetRequest> {
         FleetRequest::ListAudit(Box::new(ListAudit {
             shards: vec![shard],
             filter: audit::Filter {
-                by: Some("anna".to_owned()),
+                caller: Some("anna".to_owned()),
                 since: Some(Timestamp::from_millis(1)),
                 ..audit::Filter::default()
             },
-            before: Some(entry().stamp),
+            before: Some(entry().id),
             limit: 9,
         })),
         FleetRequest::Configurations(GetConfigurationProgress {
@@ -227,7 +227,7 @@ fn count_requests() -> Vec<FleetRequest> {
         shards: vec![ShardId(4)],
         filter: Filter::default(),
         query: Query::parse("id:d").ok(),
-        by: Some("site".to_owned()),
+        group_by: Some("site".to_owned()),
     }))]
 }
 
@@ -271,10 +271,10 @@ fn sample_responses() -> Vec<FleetResponse> {
         }]),
         FleetResponse::Released(true),
         FleetResponse::Resynced(ResyncResponse {
-            over: vec![StaleConnection {
+            stale_connections: vec![StaleConnection {
                 client: client.clone(),
                 epoch: EPOCH,
-                by_newer: true,
+                taken_over: true,
             }],
             recorded: Vec::new(),
             is_incomplete: true,
@@ -285,7 +285,7 @@ fn sample_responses() -> Vec<FleetResponse> {
         FleetResponse::Refused(Refused::Superseded),
         FleetResponse::Audit(EntryPage {
             entries: Vec::new(),
-            next: Some(entry().stamp),
+            next: Some(entry().id),
         }),
         FleetResponse::DeviceCounts(Box::new(Tally {
             count: 3,
@@ -294,11 +294,11 @@ fn sample_responses() -> Vec<FleetResponse> {
             others: 0,
         })),
         FleetResponse::Configurations(ConfigurationProgress {
-            following: 1,
-            waiting: 2,
-            left_alone: 3,
-            misfits: 4,
-            shards_to_look_through: 5,
+            in_sync: 1,
+            pending: 2,
+            unmanaged: 3,
+            incompatible: 4,
+            unscanned_shards: 5,
             stuck: vec![device("d")],
         }),
     ]
@@ -329,9 +329,9 @@ fn summary_encoding_and_digest_are_stable() {
         shard: ShardId(4),
         term: Term(5),
         boot: 2,
-        open: Digest::for_connection(&client("c"), EPOCH)
+        digest: Digest::for_connection(&client("c"), EPOCH)
             + Digest::for_connection(&client("d"), EPOCH),
-        unsettled: vec![client("e")],
+        excluded_clients: vec![client("e")],
     }));
     assert_eq!(hex(&summary), "23040502fd6b933cef8bdd051a010165");
     assert_eq!(

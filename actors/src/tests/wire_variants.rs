@@ -32,7 +32,7 @@ fn remaining_requests_keep_their_bytes() {
     let shard = ShardId(4);
     let party = LinkedSite {
         site: "s".to_owned(),
-        end: SyncSide::Cloud,
+        side: SyncSide::Cloud,
     };
     let patch = || Bytes::from_static(b"{}");
     let encoded = [

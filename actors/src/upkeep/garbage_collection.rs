@@ -73,15 +73,15 @@ impl Sweeper {
             self.next_round = now + SWEEP_INTERVAL;
             self.cursor = Some((ShardId(0), 0, None));
         }
-        self.remove(shards);
+        self.remove_expired(shards);
         if self.waiting.len() < WAITING_MAX {
-            self.read(common, shards);
+            self.scan_shards(common, shards);
         }
         common.meters.expired_waiting(self.waiting.len());
     }
 
     /// Sends queued deletions to the actors. The next sweep finds rejected ones again.
-    fn remove(&mut self, shards: &[Arc<Shard>]) {
+    fn remove_expired(&mut self, shards: &[Arc<Shard>]) {
         for _ in 0..REMOVALS_PER_TICK {
             let Some((client, expired)) = self.waiting.pop_front() else {
                 return;
@@ -102,7 +102,7 @@ impl Sweeper {
         }
     }
 
-    fn read(&mut self, common: &Common, shards: &[Arc<Shard>]) {
+    fn scan_shards(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         let mut budget = ROWS_PER_TICK;
         while let Some((id, table, after)) = self.cursor.take() {
             let Some(shard) = shards.get(usize::from(id.0)) else {
@@ -113,7 +113,7 @@ impl Sweeper {
                     prune_audit_log(common, shard, after, budget)
                 },
                 Some(table) if shard.term().is_ok() => {
-                    self.page(common, shard, *table, after.as_deref(), budget)
+                    self.scan_page(common, shard, *table, after.as_deref(), budget)
                 },
                 Some(_) | None => {
                     self.cursor = Some((ShardId(id.0 + 1), 0, None));
@@ -139,7 +139,7 @@ impl Sweeper {
     }
 
     /// Scans one page. Returns the row count and the last key.
-    fn page(
+    fn scan_page(
         &mut self,
         common: &Common,
         shard: &Shard,
@@ -165,7 +165,7 @@ impl Sweeper {
     }
 }
 
-/// Deletes expired audit entries without reading newer ones. Returns the same as [`Sweeper::page`].
+/// Deletes expired audit entries without reading newer ones. Returns the same as [`Sweeper::scan_page`].
 fn prune_audit_log(
     common: &Common,
     shard: &Shard,
@@ -224,7 +224,7 @@ fn expired_shadow(
     let shadow = shard.rows().decode_shadow(value)?;
     if shadow.document.is_some() {
         // A shadow may be older than the record of its device.
-        return crate::search::reindex::outdated(shard, key);
+        return crate::search::reindex::outdated_shadow(shard, key);
     }
 
     if now.since(shadow.updated_at) < TOMBSTONE_TTL {

@@ -53,7 +53,8 @@ fn advance_sweep(shard: &Arc<Shard>, sweep: &Arc<GatewaySweep>, budget: &mut usi
         return sweep.set_cursor(None, true);
     }
 
-    let (clients, next) = shard.clients_of(incarnation_id, cursor.as_ref(), SLOTS_PER_TICK_MAX);
+    let (clients, next) =
+        shard.clients_on_gateway(incarnation_id, cursor.as_ref(), SLOTS_PER_TICK_MAX);
     for client in clients {
         if !sweep.is_client_confirmed(&client) {
             if *budget == 0 || !request_check(shard, sweep, &client) {

@@ -18,18 +18,18 @@ const STORM_GAP_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// Timer commands in flight on this node.
-    timers: usize,
+    timers_max: usize,
     /// Connections that gateway sweeps check per tick. A check needs no commit.
-    pub(super) checks: usize,
+    pub(super) checks_max: usize,
 }
 
 const NORMAL: Limits = Limits {
-    timers: 1_024,
-    checks: 4_096,
+    timers_max: 1_024,
+    checks_max: 4_096,
 };
 const STORM: Limits = Limits {
-    timers: 64,
-    checks: 1_024,
+    timers_max: 64,
+    checks_max: 1_024,
 };
 
 impl Limits {
@@ -38,7 +38,7 @@ impl Limits {
         let served = shards
             .iter()
             .filter(|shard| shard.recovered_term().is_some());
-        self.timers.div_ceil(served.count().max(1))
+        self.timers_max.div_ceil(served.count().max(1))
     }
 }
 
@@ -49,7 +49,9 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) fn limits(&mut self, common: &Common) -> Limits {
-        if common.connects.has_waiters() || common.connects.in_flight() >= STORM_CONNECTS {
+        if common.connect_window.has_waiters()
+            || common.connect_window.in_flight() >= STORM_CONNECTS
+        {
             self.last_storm = Some(Instant::now());
         }
 

@@ -117,7 +117,7 @@ async fn try_recover(
 
     let old_slots = shard.begin_recovery(term);
     let marks = sites::rows::marks(shard.rows())?;
-    shard.sites.change(|cached| *cached = marks);
+    shard.sites.update(|cached| *cached = marks);
     deduplication::recover(shard.rows(), &shard.dedup, shard.common.clock.tick()).await?;
 
     let mut stats = RecoveryStats::default();
@@ -206,7 +206,7 @@ async fn recover_page(
         }
 
         let stored = shard.rows().decode_device(&value)?;
-        let record = newest(shard, &client, stored);
+        let record = newest_record(shard, &client, stored);
         let slot = shard.slot(&client);
         adopt::index_record(
             shard,
@@ -214,7 +214,7 @@ async fn recover_page(
             &record,
             record.is_flapping(now, &shard.common.config.rules.flapping),
         );
-        if record.attributes.relayed.is_some() {
+        if record.attributes.relay_state.is_some() {
             shard.common.shadow_repairs.add(client, record.since);
         }
 
@@ -226,14 +226,14 @@ async fn recover_page(
 
     wills.extend(commit(shard, term, batch, now).await?);
     for ((client, _), _) in wills.iter().skip(earlier_wills) {
-        loader.hold(client);
+        loader.mark_awaiting_will(client);
     }
     Ok(changed)
 }
 
 /// Prefers the in-memory record of the same connection. After a term change within one process, it
 /// may be newer than the stored one.
-fn newest(shard: &Shard, client: &ClientId, stored: DeviceRecord) -> Arc<DeviceRecord> {
+fn newest_record(shard: &Shard, client: &ClientId, stored: DeviceRecord) -> Arc<DeviceRecord> {
     match shard.volatile(client) {
         Some(volatile) if volatile.epoch == stored.epoch => volatile,
         Some(_) => {
@@ -253,7 +253,7 @@ fn decide(
     batch: &mut RecoveryBatch,
 ) -> Result<bool, Refused> {
     // Local connections survive a term change within one process.
-    let gateway = gateway_of(shard, &record, now);
+    let gateway = gateway_status(shard, &record, now);
     let input = Input::Recover { gateway };
     let rules = &shard.common.config.rules;
     let change = device::handle(slot.id(), Some(&record), input, now, rules);
@@ -264,7 +264,7 @@ fn decide(
         if let Effect::Persist(writes) = effect {
             is_stored = true;
             let writes = records::writes(slot.id(), writes, shard.common.oldest_release())?;
-            batch.bytes += writes.iter().map(weight).sum::<usize>();
+            batch.bytes += writes.iter().map(estimated_bytes).sum::<usize>();
             batch.writes.extend(writes);
         } else {
             effects.push(effect);
@@ -283,7 +283,7 @@ fn decide(
 }
 
 /// Determines the state of the gateway that holds a record's connection.
-fn gateway_of(shard: &Shard, record: &DeviceRecord, now: Timestamp) -> GatewayStatus {
+fn gateway_status(shard: &Shard, record: &DeviceRecord, now: Timestamp) -> GatewayStatus {
     let Some(incarnation) =
         Incarnation::from_record(record).filter(|incarnation| incarnation.is_known())
     else {
@@ -321,7 +321,7 @@ fn gone_since(shard: &Shard, incarnation: Incarnation, now: Timestamp) -> Timest
     Timestamp::from_millis(now.millis().saturating_sub(elapsed_millis))
 }
 
-fn weight(write: &Write) -> usize {
+fn estimated_bytes(write: &Write) -> usize {
     let value_bytes = match &write.operation {
         Operation::Put(value_bytes) => value_bytes.len(),
         Operation::Delete | Operation::DeletePrefix => 0,
@@ -396,7 +396,7 @@ fn publish_wills(shard: &Arc<Shard>, term: Term, wills: Wills) {
         let shard = &shard;
         let published = &published;
         let publish = |(id, message): (WillId, Message)| async move {
-            if published.contains(&id) || publish_one(shard, term, &id, message).await {
+            if published.contains(&id) || publish_will(shard, term, &id, message).await {
                 let (client, epoch) = id;
                 shard.set_alarm(&client, Duration::ZERO, Alarm::WillPublished(epoch));
             }
@@ -409,7 +409,7 @@ fn publish_wills(shard: &Arc<Shard>, term: Term, wills: Wills) {
 
 /// Publishes a will while this node owns the shard. Returns false if the next recovery must publish
 /// it.
-async fn publish_one(shard: &Shard, term: Term, id: &WillId, message: Message) -> bool {
+async fn publish_will(shard: &Shard, term: Term, id: &WillId, message: Message) -> bool {
     let common = &shard.common;
     loop {
         // Register the publication before checking the term. The next owner queries only after this

@@ -119,9 +119,9 @@ async fn maintain(
     recoveries.log_finished();
 
     let now = common.clock.tick();
-    common.departures.follow(common.nodes.as_ref(), now);
+    common.departures.update_peers(common.nodes.as_ref(), now);
     ownership::record_served(common, shards, now);
-    ownership::maintain_shards(shards, now, limits.checks);
+    ownership::maintain_shards(shards, now, limits.checks_max);
     update_gauges(common, shards);
 }
 
@@ -200,7 +200,7 @@ fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
     common
         .meters
         .awake
-        .set(to_gauge_value(common.awake.permits_in_use()));
+        .set(to_gauge_value(common.awake_permits.permits_in_use()));
     common
         .meters
         .in_flight

@@ -48,13 +48,13 @@ pub(super) struct HttpWorker {
 
 impl HttpWorker {
     /// Creates worker `n`, which shares its device with MQTT worker `n`.
-    pub(super) fn new(n: u16, devices: u16, seed: u64, history: Arc<History>) -> Self {
+    pub(super) fn new(index: u16, devices: u16, seed: u64, history: Arc<History>) -> Self {
         Self {
-            device: device(n, devices),
+            device: device(index, devices),
             history,
-            rng: seeded_rng(seed, RngPurpose::Caller(n)),
+            rng: seeded_rng(seed, RngPurpose::Caller(index)),
             // Disjoint from the markers of MQTT workers.
-            marker_base: 1 << 60 | u64::from(n) << 32,
+            marker_base: 1 << 60 | u64::from(index) << 32,
             count: 0,
             last_version: 0,
             pause: REQUEST_INTERVAL,
@@ -62,7 +62,7 @@ impl HttpWorker {
     }
 
     /// Sets the minimum pause between two operations.
-    pub(super) fn paced(mut self, pause: Duration) -> Self {
+    pub(super) fn with_pause(mut self, pause: Duration) -> Self {
         self.pause = self.pause.max(pause);
         self
     }
@@ -74,12 +74,13 @@ impl HttpWorker {
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
         while !*stop.borrow() {
-            let node = nodes.any(&mut self.rng).await?;
+            let node = nodes.random_live_node(&mut self.rng).await?;
             let action = match self.rng.random_range(0..10) {
                 0..2 => Action::Read,
-                draw => {
+                random_value => {
                     self.count += 1;
-                    let expected = (draw < 4 && self.last_version > 0).then_some(self.last_version);
+                    let expected =
+                        (random_value < 4 && self.last_version > 0).then_some(self.last_version);
                     Action::Update {
                         marker: self.marker_base | self.count,
                         expected,
@@ -87,7 +88,7 @@ impl HttpWorker {
                 },
             };
 
-            let outcome = step(&self.history, &self.device, action, &node).await?;
+            let outcome = perform_action(&self.history, &self.device, action, &node).await?;
             if let Outcome::Ok { version, .. } = outcome {
                 self.last_version = version;
             }
@@ -98,7 +99,7 @@ impl HttpWorker {
 }
 
 /// Retries until the request succeeds. Fails after `timeout`.
-pub(super) async fn until_served(
+pub(super) async fn retry_until_served(
     history: &Arc<History>,
     device: &str,
     node: &LiveNode,
@@ -107,7 +108,7 @@ pub(super) async fn until_served(
 ) -> Result<()> {
     let started_at = Instant::now();
     loop {
-        let outcome = step(history, device, action(), node).await?;
+        let outcome = perform_action(history, device, action(), node).await?;
         // The oracle decides whether the shadow may be missing.
         if matches!(outcome, Outcome::Ok { .. } | Outcome::Missing) {
             return Ok(());
@@ -196,7 +197,7 @@ async fn ensure_update_answered(
 }
 
 /// A request whose lost answer is an unknown outcome.
-async fn step(
+async fn perform_action(
     history: &Arc<History>,
     device: &str,
     action: Action,
@@ -229,12 +230,12 @@ async fn request(
 
     let operation = Operation {
         action,
-        began: started_at,
-        ended: history.now(),
+        started_at,
+        ended_at: history.now(),
         outcome: outcome.clone().unwrap_or(Outcome::Unknown),
         node: node.node,
     };
-    history.operation(device, operation);
+    history.record_operation(device, operation);
     Ok(outcome)
 }
 
@@ -313,7 +314,7 @@ mod tests {
         let up = site(refusing().await).live().unwrap();
         let history = Arc::new(History::new());
         let within = Duration::from_millis(100);
-        let served = until_served(&history, "lamp", &up, within, || Action::Read).await;
+        let served = retry_until_served(&history, "lamp", &up, within, || Action::Read).await;
         let error = served.unwrap_err().to_string();
         assert!(error.contains("503"), "{error}");
     }

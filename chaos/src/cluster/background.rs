@@ -69,7 +69,7 @@ impl SteadyDevices {
         for (n, node) in nodes.iter().enumerate() {
             let (ready, ready_receiver) = watch::channel(false);
             let id = format!("watcher-{n}");
-            devices.spawn(node, ready, id, watch_once);
+            devices.spawn(node, ready, id, watch_presence);
             pending_receivers.extend(node.live().map(|_| ready_receiver));
         }
         for mut ready in pending_receivers.drain(..) {
@@ -79,7 +79,12 @@ impl SteadyDevices {
         for (n, node) in nodes.iter().enumerate() {
             for k in 0..DEVICES_PER_NODE {
                 let (ready, ready_receiver) = watch::channel(false);
-                devices.spawn(node, ready, format!("{PREFIX}{n}-{k}"), send_once);
+                devices.spawn(
+                    node,
+                    ready,
+                    format!("{PREFIX}{n}-{k}"),
+                    keep_connection_alive,
+                );
                 pending_receivers.extend(node.live().map(|_| ready_receiver));
             }
         }
@@ -130,15 +135,15 @@ impl SteadyDevices {
             .filter(|fault| fault.kind.must_keep_devices_online())
         {
             let is_during_fault = |observed: &&Disruption| {
-                observed.at >= fault.at && observed.at <= fault.until + fault.healed
+                observed.at >= fault.started_at && observed.at <= fault.ended_at + fault.heal_time
             };
             for Disruption { description, at } in
                 observed.disruptions.iter().filter(is_during_fault)
             {
-                let offset = at.saturating_sub(fault.at);
+                let offset = at.saturating_sub(fault.started_at);
                 violations.push(format!(
                     "{offset:?} after the beginning of {}: {description}",
-                    fault.what
+                    fault.description
                 ));
             }
         }
@@ -169,7 +174,7 @@ impl Recorder {
     }
 }
 
-async fn watch_once(
+async fn watch_presence(
     recorder: Recorder,
     endpoints: Endpoints,
     ready: Arc<watch::Sender<bool>>,
@@ -204,7 +209,7 @@ async fn watch_once(
 }
 
 /// Connects and pings without a client-side timeout, so that only the node can end the connection.
-async fn send_once(
+async fn keep_connection_alive(
     recorder: Recorder,
     endpoints: Endpoints,
     ready: Arc<watch::Sender<bool>>,

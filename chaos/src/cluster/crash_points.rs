@@ -14,10 +14,10 @@ pub(super) const CRASH_VARIABLE: &str = "UMBEL_CRASH_AT";
 
 impl Nodes {
     /// Crashes the node that reaches `point` for the `pass`th time.
-    pub(super) fn arm(&self, point: &str, pass: usize) -> Result<()> {
+    pub(super) fn arm_crash_point(&self, point: &str, hit_number: usize) -> Result<()> {
         let file = self.folder.join(CRASH_FILE);
         let temporary = file.with_extension("new");
-        fs::write(&temporary, format!("{point} {pass}"))?;
+        fs::write(&temporary, format!("{point} {hit_number}"))?;
         fs::rename(&temporary, &file)?;
         Ok(())
     }
@@ -41,7 +41,7 @@ impl Nodes {
     pub(super) fn restart_crashed(&mut self) -> Result<usize> {
         let mut restarted = 0;
         for n in self.indices() {
-            let has_exited = match self.running.get_mut(n).and_then(Option::as_mut) {
+            let has_exited = match self.processes.get_mut(n).and_then(Option::as_mut) {
                 Some(node) => node.exit_status()?.is_some(),
                 None => true,
             };
@@ -55,8 +55,8 @@ impl Nodes {
     }
 
     /// Deletes a node's data, except for its cluster state.
-    pub(super) fn wipe(&self, n: usize) -> Result<()> {
-        for entry in fs::read_dir(self.data_dir(n))? {
+    pub(super) fn wipe(&self, index: usize) -> Result<()> {
+        for entry in fs::read_dir(self.data_dir(index))? {
             let path = entry?.path();
             if path.is_dir() && !path.ends_with("cluster") {
                 fs::remove_dir_all(path)?;
@@ -66,8 +66,8 @@ impl Nodes {
     }
 
     /// Requests `drain` or `undrain` of a node through any reachable node.
-    pub(super) async fn request_node_action(&self, n: usize, action: &str) {
-        let id = self.ids.get(n).copied().unwrap_or_default();
+    pub(super) async fn request_node_action(&self, index: usize, action: &str) {
+        let id = self.ids.get(index).copied().unwrap_or_default();
         for node in self.handles.iter().filter_map(NodeHandle::live) {
             let server = node.endpoints.http;
             let path = format!("/api/v1/cluster/nodes/{id}/{action}");

@@ -14,21 +14,26 @@ use crate::history::{Action, Events, Operation, Outcome};
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct FaultRecord {
     /// Description of the fault.
-    pub(super) what: String,
+    #[serde(rename = "what")]
+    pub(super) description: String,
     #[serde(skip)]
     pub(super) kind: Kind,
     /// Indices of the affected nodes.
     pub(super) victims: Vec<usize>,
     /// Start of the fault.
-    pub(super) at: Duration,
+    #[serde(rename = "at")]
+    pub(super) started_at: Duration,
     /// End of the fault.
-    pub(super) until: Duration,
+    #[serde(rename = "until")]
+    pub(super) ended_at: Duration,
     /// Time until the cluster was healthy again.
-    pub(super) healed: Duration,
+    #[serde(rename = "healed")]
+    pub(super) heal_time: Duration,
     /// Shards whose owner it hit.
     pub(super) shards: Vec<u16>,
     /// Number of those shards with a different owner or term afterward.
-    pub(super) changed: usize,
+    #[serde(rename = "changed")]
+    pub(super) changed_shards: usize,
 }
 
 /// Recovery times for one kind of fault.
@@ -48,12 +53,12 @@ pub(super) struct RecoveryTimes {
 pub(super) fn recovery_times(
     events: &Events,
     faults: &[FaultRecord],
-    loaded: &[String],
+    loaded_devices: &[String],
     shards: u16,
 ) -> BTreeMap<String, RecoveryTimes> {
     let mut updates = updates(events, shards);
     updates.retain(|shard, _| {
-        loaded
+        loaded_devices
             .iter()
             .any(|device| ShardId::for_key(device, shards).0 == *shard)
     });
@@ -61,14 +66,16 @@ pub(super) fn recovery_times(
     let mut gaps: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     for fault in faults {
         for shard in &fault.shards {
-            let first = updates
-                .get(shard)
-                .and_then(|spans| spans.iter().find(|(started_at, _)| *started_at > fault.at));
+            let first = updates.get(shard).and_then(|spans| {
+                spans
+                    .iter()
+                    .find(|(started_at, _)| *started_at > fault.started_at)
+            });
             if let Some((_, ended_at)) = first {
                 let kind = format!("{:?}", fault.kind);
                 gaps.entry(kind)
                     .or_default()
-                    .push(ended_at.saturating_sub(fault.at));
+                    .push(ended_at.saturating_sub(fault.started_at));
             }
         }
     }
@@ -84,14 +91,14 @@ pub(super) fn count_updates_during_faults(events: &Events, faults: &[FaultRecord
     operations
         .filter(|operation| {
             let is_during = |fault: &&FaultRecord| {
-                fault.at <= operation.began && operation.ended <= fault.until
+                fault.started_at <= operation.started_at && operation.ended_at <= fault.ended_at
             };
-            is_updated(operation) && faults.iter().any(|fault| is_during(&fault))
+            is_successful_update(operation) && faults.iter().any(|fault| is_during(&fault))
         })
         .count()
 }
 
-const fn is_updated(operation: &Operation) -> bool {
+const fn is_successful_update(operation: &Operation) -> bool {
     matches!(operation.action, Action::Update { .. })
         && matches!(operation.outcome, Outcome::Ok { .. })
 }
@@ -100,8 +107,13 @@ const fn is_updated(operation: &Operation) -> bool {
 pub(super) fn moved(faults: &[FaultRecord]) -> Vec<String> {
     faults
         .iter()
-        .filter(|fault| fault.kind.must_keep_owners() && fault.changed > 0)
-        .map(|fault| format!("{} shards moved through {}", fault.changed, fault.what))
+        .filter(|fault| fault.kind.must_keep_owners() && fault.changed_shards > 0)
+        .map(|fault| {
+            format!(
+                "{} shards moved through {}",
+                fault.changed_shards, fault.description
+            )
+        })
         .collect()
 }
 
@@ -110,11 +122,13 @@ fn updates(events: &Events, shards: u16) -> BTreeMap<u16, Vec<(Duration, Duratio
     let mut by_shard: BTreeMap<u16, Vec<(Duration, Duration)>> = BTreeMap::new();
     for (device, operations) in &events.devices {
         let shard = ShardId::for_key(device, shards).0;
-        let successful = operations.iter().filter(|operation| is_updated(operation));
+        let successful = operations
+            .iter()
+            .filter(|operation| is_successful_update(operation));
         by_shard
             .entry(shard)
             .or_default()
-            .extend(successful.map(|operation| (operation.began, operation.ended)));
+            .extend(successful.map(|operation| (operation.started_at, operation.ended_at)));
     }
 
     for updates in by_shard.values_mut() {
@@ -148,8 +162,8 @@ mod tests {
     fn done(action: Action, began: u64, ended: u64, outcome: Outcome) -> Operation {
         Operation {
             action,
-            began: ms(began),
-            ended: ms(ended),
+            started_at: ms(began),
+            ended_at: ms(ended),
             outcome,
             node: 0,
         }
@@ -157,13 +171,13 @@ mod tests {
 
     fn owner_killed(shards: Vec<u16>) -> FaultRecord {
         FaultRecord {
-            what: String::new(),
+            description: String::new(),
             kind: Kind::KillOwner,
             victims: vec![0],
-            at: ms(100),
-            until: ms(695),
-            healed: ms(0),
-            changed: shards.len(),
+            started_at: ms(100),
+            ended_at: ms(695),
+            heal_time: ms(0),
+            changed_shards: shards.len(),
             shards,
         }
     }

@@ -40,7 +40,7 @@ pub(super) struct FaultInjector {
     pub(super) nodes: Nodes,
     history: Arc<History>,
     heal_timeout: Duration,
-    operations_between: usize,
+    operations_per_fault: usize,
     probe: ResponseProbe,
     /// The faults injected so far.
     pub(super) faults: Vec<FaultRecord>,
@@ -56,7 +56,7 @@ impl FaultInjector {
             nodes,
             history,
             heal_timeout: Duration::from_secs(options.heals_within),
-            operations_between: match options.pause_ms {
+            operations_per_fault: match options.pause_ms {
                 0 => OPERATIONS_BETWEEN_FAULTS,
                 _ => PACED_OPERATIONS_BETWEEN_FAULTS,
             },
@@ -74,7 +74,7 @@ impl FaultInjector {
     /// Injects one fault, removes it, and waits until the cluster is healthy.
     pub(super) async fn step(&mut self, step: &Step) -> Result<()> {
         sleep(step.delay).await;
-        self.nodes.check()?;
+        self.nodes.ensure_running()?;
         // A busy machine causes occasional elections.
         self.nodes.wait_healthy(self.heal_timeout).await?;
         self.wait_for_load().await;
@@ -87,7 +87,7 @@ impl FaultInjector {
             .context("a shard of a whole cluster has no owner")?;
         let others: Vec<usize> = self.nodes.indices().filter(|n| *n != owner).collect();
         let other = others
-            .get(step.draw % others.len().max(1))
+            .get(step.selector % others.len().max(1))
             .copied()
             .context("there is one node only")?;
 
@@ -102,18 +102,22 @@ impl FaultInjector {
             .filter(|shard| shard.owner.is_some_and(|owner| victims.contains(&owner)))
             .collect();
         let after = self.nodes.shards().await?;
-        let is_unchanged = |shard: &&&Shard| after.iter().any(|current| current.is_owned_as(shard));
+        let is_unchanged = |shard: &&&Shard| {
+            after
+                .iter()
+                .any(|current| current.has_same_owner_and_term(shard))
+        };
         let changed = affected.len() - affected.iter().filter(is_unchanged).count();
 
         self.faults.push(FaultRecord {
-            what: format!("{step}: owner {owner}, victims {victims:?}"),
+            description: format!("{step}: owner {owner}, victims {victims:?}"),
             kind: step.kind,
             victims,
-            at: started_at,
-            until: ended_at,
-            healed: heal_time,
+            started_at,
+            ended_at,
+            heal_time,
             shards: affected.iter().map(|shard| shard.id).collect(),
-            changed,
+            changed_shards: changed,
         });
         Ok(())
     }
@@ -130,8 +134,8 @@ impl FaultInjector {
     /// slow.
     async fn wait_for_load(&self) {
         let started_at = Instant::now();
-        let before = self.history.operations();
-        while self.history.operations() < before + self.operations_between
+        let before = self.history.operation_count();
+        while self.history.operation_count() < before + self.operations_per_fault
             && started_at.elapsed() < LOAD_TIMEOUT
         {
             sleep(POLL_INTERVAL).await;
@@ -168,10 +172,10 @@ impl FaultInjector {
             | Kind::ReplaceNode
             | Kind::LoseNode
             | Kind::FullDisk => vec![owner],
-            Kind::Upgrade => vec![step.draw],
+            Kind::Upgrade => vec![step.selector],
             Kind::KillFollower | Kind::Restart => vec![other],
             // A clock fault affects either one node or all.
-            Kind::Clock if (step.draw / 5).is_multiple_of(2) => vec![owner],
+            Kind::Clock if (step.selector / 5).is_multiple_of(2) => vec![owner],
             Kind::PowerCut
             | Kind::FullDisks
             | Kind::RollingRestart
@@ -207,18 +211,18 @@ impl FaultInjector {
             },
             Kind::RollingRestart => self.nodes.restart_all(self.heal_timeout).await?,
             Kind::ReplaceVolumes => self.nodes.replace_volumes(self.heal_timeout).await?,
-            Kind::Upgrade => self.nodes.upgrade(step.draw)?,
+            Kind::Upgrade => self.nodes.upgrade(step.selector)?,
             Kind::ReplaceNode => self.nodes.replace(owner, self.heal_timeout).await?,
             Kind::LoseNode => self.nodes.wipe_and_rejoin(owner, self.heal_timeout).await?,
             Kind::PauseOwner => {
-                self.nodes.node(owner)?.pause()?;
+                self.nodes.process(owner)?.pause()?;
                 sleep(step.duration).await;
-                self.nodes.node(owner)?.resume()?;
+                self.nodes.process(owner)?.resume()?;
             },
             Kind::SlowDisk => {
                 // Favor short delays.
-                let delay = SYNC_MIN.saturating_mul(1 << (step.draw % 6));
-                let _slow = SlowDisk::attach(self.nodes.node(owner)?.id(), delay)?;
+                let delay = SYNC_MIN.saturating_mul(1 << (step.selector % 6));
+                let _slow = SlowDisk::attach(self.nodes.process(owner)?.id(), delay)?;
                 sleep(SLOW_DISK_DETECTION_TIME + step.duration).await;
             },
             Kind::Isolate => {
@@ -226,16 +230,16 @@ impl FaultInjector {
                     self.block_one_way(owner, n)?;
                     self.block_one_way(n, owner)?;
                 }
-                self.cut_for(step.duration).await?;
+                self.heal_network_after(step.duration).await?;
             },
             Kind::OneWay => {
-                let (receiver, sender) = if step.draw.is_multiple_of(2) {
+                let (receiver, sender) = if step.selector.is_multiple_of(2) {
                     (owner, other)
                 } else {
                     (other, owner)
                 };
                 self.block_one_way(receiver, sender)?;
-                self.cut_for(step.duration).await?;
+                self.heal_network_after(step.duration).await?;
             },
             _ => {
                 self.inject_resource_fault(step, owner, other, victims)
@@ -266,12 +270,16 @@ impl FaultInjector {
                 resource_faults::fill_disks(&self.nodes, victims, probe).await?;
             },
             Kind::MildNetwork => {
-                resource_faults::impair_network(&self.nodes, Impairment::mild(step.draw), step)
+                resource_faults::impair_network(&self.nodes, Impairment::mild(step.selector), step)
                     .await?;
             },
             Kind::BadNetwork => {
-                resource_faults::impair_network(&self.nodes, Impairment::severe(step.draw), step)
-                    .await?;
+                resource_faults::impair_network(
+                    &self.nodes,
+                    Impairment::severe(step.selector),
+                    step,
+                )
+                .await?;
             },
             Kind::Starve => resource_faults::starve(&self.nodes, owner, step.duration).await?,
             Kind::Clock => resource_faults::move_clocks(&self.nodes, victims, step).await?,
@@ -297,7 +305,7 @@ impl FaultInjector {
         Ok(())
     }
 
-    async fn cut_for(&self, duration: Duration) -> Result<()> {
+    async fn heal_network_after(&self, duration: Duration) -> Result<()> {
         sleep(duration).await;
         self.network()?.heal()
     }

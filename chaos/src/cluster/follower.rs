@@ -108,7 +108,7 @@ impl Follower {
             ensure!(response.status == 200, "the change feed: {body}");
 
             let page: Value = serde_json::from_str(&body)?;
-            self.cursor = Some(cursor_of(&page)?);
+            self.cursor = Some(parse_cursor(&page)?);
             let items = page.get("items").and_then(Value::as_array);
             for (key, shadow) in items.into_iter().flatten().filter_map(parse_shadow) {
                 self.mirror.apply(&key, shadow);
@@ -129,11 +129,11 @@ async fn export(node: &LiveNode) -> Result<(Shadows, String)> {
     // A chunk holds whole lines, so the other lines are chunk headers.
     let lines = body.lines().filter(|line| line.starts_with('{'));
     let lines: Vec<Value> = lines.map(serde_json::from_str).collect::<Result<_, _>>()?;
-    let cursor = cursor_of(lines.last().context("the export is empty")?)?;
+    let cursor = parse_cursor(lines.last().context("the export is empty")?)?;
     Ok((lines.iter().filter_map(parse_shadow).collect(), cursor))
 }
 
-fn cursor_of(value: &Value) -> Result<String> {
+fn parse_cursor(value: &Value) -> Result<String> {
     let cursor = value.get("cursor").and_then(Value::as_str);
     Ok(cursor
         .with_context(|| format!("no cursor in {value}"))?

@@ -35,7 +35,7 @@ impl Load {
         let pause = Duration::from_millis(options.pause_ms);
 
         for n in 0..options.queues {
-            let queue = Queue::new(n, seed, Arc::clone(history)).paced(pause);
+            let queue = Queue::new(n, seed, Arc::clone(history)).with_pause(pause);
             queue.prepare(&nodes.handles).await?;
             clients.spawn(
                 queue
@@ -46,10 +46,11 @@ impl Load {
         }
 
         for n in 0..options.workers {
-            let worker = Worker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
+            let worker =
+                Worker::new(n, options.devices, seed, Arc::clone(history)).with_pause(pause);
             clients.spawn(worker.work(nodes.handles.clone(), stopped.clone()));
             let http_worker =
-                HttpWorker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
+                HttpWorker::new(n, options.devices, seed, Arc::clone(history)).with_pause(pause);
             clients.spawn(http_worker.work(nodes.handles.clone(), stopped.clone()));
         }
         if let Some(devices) = options.rollouts {
@@ -80,7 +81,7 @@ impl Load {
                 let result = client.map_err(anyhow::Error::from).flatten();
                 outcome = outcome.and(result);
             }
-            outcome = outcome.and(self.readers.end().await);
+            outcome = outcome.and(self.readers.finish().await);
             outcome.context("a client could not finish after the last fault")
         };
 

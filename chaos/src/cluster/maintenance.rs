@@ -26,50 +26,52 @@ impl Nodes {
     }
 
     /// Restarts a node with the binary under test.
-    pub(super) fn upgrade(&mut self, n: usize) -> Result<()> {
-        let launcher = self.launchers.get_mut(n).context("no such node")?;
+    pub(super) fn upgrade(&mut self, index: usize) -> Result<()> {
+        let launcher = self.launchers.get_mut(index).context("no such node")?;
         launcher.set_program(&self.umbel)?;
-        self.restart(n)
+        self.restart(index)
     }
 
     /// Adds a node in the spare slot, and then drains and removes node `n`. Its slot becomes the
     /// spare one.
-    pub(super) async fn replace(&mut self, n: usize, timeout: Duration) -> Result<()> {
+    pub(super) async fn replace(&mut self, index: usize, timeout: Duration) -> Result<()> {
         let spare = self.spare.context("the cluster has no spare slot")?;
         self.join(spare).await?;
-        self.spare = Some(n);
+        self.spare = Some(index);
         self.wait_healthy(timeout).await?;
 
-        let id = self.id(n)?;
+        let id = self.id(index)?;
         let body = json!({});
         let [drain, remove] = ["drain", "remove"].map(|verb| format!("cluster/nodes/{id}/{verb}"));
-        self.change("POST", &drain, &body, timeout).await?;
+        self.request_with_retry("POST", &drain, &body, timeout)
+            .await?;
         retry(timeout, async || {
             self.ensure_state(id, Some("drained")).await
         })
         .await?;
 
         // Clients must not send requests to a node that is being removed.
-        let mut process = self.take(n)?;
-        self.change("POST", &remove, &body, timeout).await?;
+        let mut process = self.take(index)?;
+        self.request_with_retry("POST", &remove, &body, timeout)
+            .await?;
         retry(timeout, async || self.ensure_state(id, None).await).await?;
 
         let status = process.wait()?;
         ensure!(
             status.code() == Some(REMOVED_EXIT_CODE),
-            "removed node {n} ended with {status}"
+            "removed node {index} ended with {status}"
         );
-        Ok(fs::remove_dir_all(self.data_dir(n))?)
+        Ok(fs::remove_dir_all(self.data_dir(index))?)
     }
 
     /// Destroys node `n` and its data, removes it by force, and adds a node with the same address.
-    pub(super) async fn wipe_and_rejoin(&mut self, n: usize, timeout: Duration) -> Result<()> {
-        self.take(n)?.kill()?;
-        fs::remove_dir_all(self.data_dir(n))?;
-        let path = format!("cluster/nodes/{}/remove", self.id(n)?);
-        self.change("POST", &path, &json!({ "force": true }), timeout)
+    pub(super) async fn wipe_and_rejoin(&mut self, index: usize, timeout: Duration) -> Result<()> {
+        self.take(index)?.kill()?;
+        fs::remove_dir_all(self.data_dir(index))?;
+        let path = format!("cluster/nodes/{}/remove", self.id(index)?);
+        self.request_with_retry("POST", &path, &json!({ "force": true }), timeout)
             .await?;
-        self.join(n).await
+        self.join(index).await
     }
 
     /// Replaces each node's disk as soon as a disruption budget of one pod would allow it.
@@ -100,7 +102,7 @@ impl Nodes {
     }
 
     /// Repeats an idempotent request until it succeeds.
-    pub(super) async fn change(
+    pub(super) async fn request_with_retry(
         &self,
         method: &'static str,
         path: &str,
@@ -116,8 +118,8 @@ impl Nodes {
         retry(timeout, attempt).await
     }
 
-    fn id(&self, n: usize) -> Result<u64> {
-        self.ids.get(n).copied().context("no such node")
+    fn id(&self, index: usize) -> Result<u64> {
+        self.ids.get(index).copied().context("no such node")
     }
 
     /// Checks a node's state in the node list. `None` means that the node is not listed.

@@ -122,7 +122,7 @@ pub(crate) struct Options {
 pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
     let seed = options.seed.unwrap_or_else(|| rand::rng().random());
-    announce(&options, seed, &folder);
+    print_options(&options, seed, &folder);
     let steps = plan_steps(&options, seed)?;
 
     let nodes = start_nodes(&options, &folder).await?;
@@ -167,9 +167,9 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     injector.nodes.kill_all()?;
 
     let has_crashed = injector.report_crash_points();
-    let is_void = !has_crashed && options.faults.contains(&Kind::CrashPoint);
-    let void_reason =
-        is_void.then(|| "no node died at a point: does the program have them?".to_owned());
+    let is_inconclusive = !has_crashed && options.faults.contains(&Kind::CrashPoint);
+    let inconclusive_reason =
+        is_inconclusive.then(|| "no node died at a point: does the program have them?".to_owned());
     violations.extend(downtime::moved(&injector.faults));
     if let Some(steady_devices) = &steady_devices {
         violations.extend(steady_devices.violations(&injector.faults)?);
@@ -178,7 +178,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
 
     let mut result = CampaignResult {
         faults: injector.faults,
-        void_reason,
+        inconclusive_reason,
         violations,
     };
     result.add(findings);
@@ -218,14 +218,14 @@ fn plan_steps(options: &Options, seed: u64) -> Result<Vec<Step>> {
 
     let duration_max = Duration::from_millis(options.longest_ms);
     let old_nodes = options.upgrade_from.as_ref().map_or(0, |_| options.nodes);
-    let faults = schedule::draw(
+    let faults = schedule::random_steps(
         seed,
         options.cycles,
         &options.faults,
         options.shards,
         duration_max,
     );
-    Ok(schedule::upgrade(old_nodes, duration_max)
+    Ok(schedule::upgrade_steps(old_nodes, duration_max)
         .chain(faults)
         .collect())
 }
@@ -247,7 +247,7 @@ async fn inject_all(
 }
 
 /// Prints the arguments that reproduce the run.
-fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
+fn print_options(options: &Options, seed: u64, folder: &std::path::Path) {
     let names: Vec<String> = options
         .faults
         .iter()
@@ -306,9 +306,11 @@ async fn verify_all_devices(
     for n in 0..options.devices {
         let device = device(n, options.devices);
         for node in nodes.handles.iter().filter_map(NodeHandle::live) {
-            api_worker::until_served(history, &device, &node, timeout, || Action::Read).await?;
-            api_worker::until_served(history, &device, &node, timeout, &mut update).await?;
-            api_worker::until_served(history, &device, &node, timeout, || Action::Read).await?;
+            api_worker::retry_until_served(history, &device, &node, timeout, || Action::Read)
+                .await?;
+            api_worker::retry_until_served(history, &device, &node, timeout, &mut update).await?;
+            api_worker::retry_until_served(history, &device, &node, timeout, || Action::Read)
+                .await?;
         }
     }
     Ok(())
@@ -317,7 +319,7 @@ async fn verify_all_devices(
 /// Results other than the oracle's.
 struct CampaignResult {
     faults: Vec<FaultRecord>,
-    void_reason: Option<String>,
+    inconclusive_reason: Option<String>,
     violations: Vec<String>,
 }
 
@@ -328,8 +330,8 @@ impl CampaignResult {
             match finding {
                 Ok(finding) => {
                     println!("{finding}");
-                    self.void_reason = self
-                        .void_reason
+                    self.inconclusive_reason = self
+                        .inconclusive_reason
                         .take()
                         .or_else(|| finding.inconclusive_reason());
                     self.violations.extend(finding.lost);
@@ -343,7 +345,8 @@ impl CampaignResult {
 #[derive(Serialize)]
 struct FaultReport<'a> {
     faults: &'a [FaultRecord],
-    figures: std::collections::BTreeMap<String, downtime::RecoveryTimes>,
+    #[serde(rename = "figures")]
+    recovery_times: std::collections::BTreeMap<String, downtime::RecoveryTimes>,
 }
 
 fn report_campaign(
@@ -366,8 +369,8 @@ fn report_campaign(
     }
 
     let updates_in_faults = downtime::count_updates_during_faults(events, &result.faults);
-    let changed_shards: usize = result.faults.iter().map(|fault| fault.changed).sum();
-    let heal_time = result.faults.iter().map(|fault| fault.healed).max();
+    let changed_shards: usize = result.faults.iter().map(|fault| fault.changed_shards).sum();
+    let heal_time = result.faults.iter().map(|fault| fault.heal_time).max();
     println!(
         "{updates_in_faults} updates succeeded during faults, {changed_shards} shards changed owner or term, whole again within {} ms",
         heal_time.unwrap_or_default().as_millis()
@@ -376,15 +379,15 @@ fn report_campaign(
     let moves_owner =
         |kind: &Kind| matches!(kind, Kind::KillOwner | Kind::Isolate | Kind::KillMajority);
     if options.faults.iter().any(moves_owner) && changed_shards == 0 {
-        result.void_reason = Some("no shard ever changed its owner".to_owned());
+        result.inconclusive_reason = Some("no shard ever changed its owner".to_owned());
     } else if updates_in_faults == 0 && !options.faults.iter().all(|kind| kind.blocks_all_writes())
     {
-        result.void_reason = Some("nothing was acknowledged during a fault".to_owned());
+        result.inconclusive_reason = Some("nothing was acknowledged during a fault".to_owned());
     }
 
     let report = FaultReport {
         faults: &result.faults,
-        figures: recovery_times,
+        recovery_times,
     };
     fs::write(
         folder.join("faults.json"),
@@ -397,7 +400,7 @@ fn report_campaign(
         fault: "cluster",
         seed,
         cycles: options.cycles,
-        void: result.void_reason,
+        inconclusive_reason: result.inconclusive_reason,
         verdict,
     }
     .print_and_save(events, folder)

@@ -50,7 +50,7 @@ impl Impairment {
     /// Selects up to 5% loss and 100 ms delay by the random number `draw`.
     pub(super) fn mild(random_value: usize) -> Self {
         Self {
-            loss: part(1 + random_value % 5),
+            loss: percent_to_fraction(1 + random_value % 5),
             duplication: 0.01,
             delay: millis(20 + random_value / 5 % 5 * 15),
             jitter: millis(20),
@@ -68,7 +68,7 @@ impl Impairment {
         };
 
         Self {
-            loss: part(loss),
+            loss: percent_to_fraction(loss),
             duplication: 0.05,
             delay: millis(delay),
             jitter: millis(jitter),
@@ -77,7 +77,7 @@ impl Impairment {
     }
 }
 
-fn part(percent: usize) -> f64 {
+fn percent_to_fraction(percent: usize) -> f64 {
     f64::from(u8::try_from(percent).unwrap_or(u8::MAX)) / 100.0
 }
 
@@ -188,14 +188,14 @@ impl Relay {
             thread: Some(thread),
         };
         if ready_receiver.recv().is_err() {
-            relay.end()?;
+            relay.finish()?;
             bail!("the packet queue did not open");
         }
         Ok(relay)
     }
 
     /// Releases the delayed packets and returns the counts.
-    pub(super) fn end(mut self) -> Result<PacketCounts> {
+    pub(super) fn finish(mut self) -> Result<PacketCounts> {
         self.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("ended already")?;
         thread
@@ -240,7 +240,7 @@ impl EmulatedLink {
 
     fn work(mut self, stop: &AtomicBool) -> Result<PacketCounts> {
         while !stop.load(Ordering::Relaxed) {
-            self.take()?;
+            self.receive_packets()?;
             self.release(Instant::now())?;
             thread::park_timeout(GRAIN);
         }
@@ -251,7 +251,7 @@ impl EmulatedLink {
     }
 
     /// Drains the kernel's queue.
-    fn take(&mut self) -> Result<()> {
+    fn receive_packets(&mut self) -> Result<()> {
         loop {
             let message = match self.queue.recv() {
                 Ok(message) => message,
@@ -260,7 +260,7 @@ impl EmulatedLink {
             };
 
             let now = Instant::now();
-            match self.due(now, message.get_payload().len()) {
+            match self.schedule_packet(now, message.get_payload().len()) {
                 Some(due_at) => {
                     let index = self
                         .delayed
@@ -273,7 +273,7 @@ impl EmulatedLink {
     }
 
     /// Returns a packet's release time, or `None` to drop it.
-    fn due(&mut self, now: Instant, length: usize) -> Option<Instant> {
+    fn schedule_packet(&mut self, now: Instant, length: usize) -> Option<Instant> {
         if self.rng.random_bool(self.impairment.loss) || self.delayed.len() >= WAITING_MAX {
             return None;
         }

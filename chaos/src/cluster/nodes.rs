@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// All nodes, running or not.
 pub(super) struct Nodes {
     pub(super) launchers: Vec<Launcher>,
-    pub(super) running: Vec<Option<Process>>,
+    pub(super) processes: Vec<Option<Process>>,
     endpoints: Vec<watch::Sender<Option<Endpoints>>>,
     /// Node IDs by index.
     pub(super) ids: Vec<u64>,
@@ -58,7 +58,7 @@ impl Shard {
     }
 
     /// Whether it has the same owner in the same term.
-    pub(super) fn is_owned_as(&self, other: &Self) -> bool {
+    pub(super) fn has_same_owner_and_term(&self, other: &Self) -> bool {
         (self.id, self.owner, self.term) == (other.id, other.owner, other.term)
     }
 }
@@ -67,11 +67,11 @@ impl Nodes {
     /// Starts a cluster and waits until it is fully replicated.
     pub(super) async fn start(plan: Plan<'_>) -> Result<Self> {
         let spare = plan
-            .has(|kind| *kind == Kind::ReplaceNode)
+            .has_fault(|kind| *kind == Kind::ReplaceNode)
             .then_some(plan.nodes);
         let slots = plan.nodes + usize::from(spare.is_some());
         let mut network = None;
-        if plan.has(|kind| kind.needs_network()) {
+        if plan.has_fault(|kind| kind.needs_network()) {
             let network = network.insert(Network::create()?);
             for _ in 0..slots {
                 network.add_node()?;
@@ -108,7 +108,7 @@ impl Nodes {
         }
 
         let mut nodes = Self {
-            running: launchers.iter().map(|_| None).collect(),
+            processes: launchers.iter().map(|_| None).collect(),
             launchers,
             endpoints,
             ids: vec![0; slots],
@@ -133,24 +133,24 @@ impl Nodes {
     }
 
     /// Adds node `n` to the cluster. Its data directory must be empty.
-    pub(super) async fn join(&mut self, n: usize) -> Result<()> {
+    pub(super) async fn join(&mut self, index: usize) -> Result<()> {
         let seed = self.first_live_node()?;
         let token = self.launcher(seed.node)?.token(seed.endpoints.http)?;
         let address = self.addresses.get(seed.node).context("no such node")?;
-        self.launcher(n)?.join(address, &token)?;
-        self.start_new_node(n).await
+        self.launcher(index)?.join(address, &token)?;
+        self.start_new_node(index).await
     }
 
-    pub(super) async fn start_new_node(&mut self, n: usize) -> Result<()> {
-        self.start_node(n)?;
-        let cluster = self.get_json(n, "/api/v1/cluster").await?;
+    pub(super) async fn start_new_node(&mut self, index: usize) -> Result<()> {
+        self.start_node(index)?;
+        let cluster = self.get_json(index, "/api/v1/cluster").await?;
         let id = cluster.get("me").and_then(Value::as_u64);
-        *self.ids.get_mut(n).context("no such node")? = id.context("the node reports no ID")?;
+        *self.ids.get_mut(index).context("no such node")? = id.context("the node reports no ID")?;
         Ok(())
     }
 
-    fn launcher(&self, n: usize) -> Result<&Launcher> {
-        self.launchers.get(n).context("no such node")
+    fn launcher(&self, index: usize) -> Result<&Launcher> {
+        self.launchers.get(index).context("no such node")
     }
 
     /// Returns the first running member.
@@ -160,51 +160,54 @@ impl Nodes {
             .context("no node is running")
     }
 
-    pub(super) fn data_dir(&self, n: usize) -> PathBuf {
-        let folder = self.folder.join(format!("node-{n}"));
-        self.disks.get(n).map_or(&*folder, Disk::path).join("data")
+    pub(super) fn data_dir(&self, index: usize) -> PathBuf {
+        let folder = self.folder.join(format!("node-{index}"));
+        self.disks
+            .get(index)
+            .map_or(&*folder, Disk::path)
+            .join("data")
     }
 
     /// Starts a node that does not run.
-    pub(super) fn start_node(&mut self, n: usize) -> Result<()> {
-        let node = self.launcher(n)?.start()?;
-        if let Some(endpoints) = self.endpoints.get(n) {
+    pub(super) fn start_node(&mut self, index: usize) -> Result<()> {
+        let node = self.launcher(index)?.start()?;
+        if let Some(endpoints) = self.endpoints.get(index) {
             endpoints.send_replace(Some(node.ports()?));
         }
-        if let Some(running) = self.running.get_mut(n) {
+        if let Some(running) = self.processes.get_mut(index) {
             *running = Some(node);
         }
         Ok(())
     }
 
     /// Stops a node gracefully and restarts it.
-    pub(super) fn restart(&mut self, n: usize) -> Result<()> {
-        let status = self.take(n)?.terminate()?;
+    pub(super) fn restart(&mut self, index: usize) -> Result<()> {
+        let status = self.take(index)?.terminate()?;
         ensure!(
             status.success(),
-            "node {n}, asked to end, ended with {status}"
+            "node {index}, asked to end, ended with {status}"
         );
-        self.start_node(n)
+        self.start_node(index)
     }
 
     /// Takes a running node's process and hides the node from clients.
-    pub(super) fn take(&mut self, n: usize) -> Result<Process> {
-        if let Some(endpoints) = self.endpoints.get(n) {
+    pub(super) fn take(&mut self, index: usize) -> Result<Process> {
+        if let Some(endpoints) = self.endpoints.get(index) {
             endpoints.send_replace(None);
         }
-        let node = self.running.get_mut(n).and_then(Option::take);
-        node.with_context(|| format!("node {n} does not run"))
+        let node = self.processes.get_mut(index).and_then(Option::take);
+        node.with_context(|| format!("node {index} does not run"))
     }
 
     /// A node that runs.
-    pub(super) fn node(&self, n: usize) -> Result<&Process> {
-        let node = self.running.get(n).and_then(Option::as_ref);
-        node.with_context(|| format!("node {n} does not run"))
+    pub(super) fn process(&self, index: usize) -> Result<&Process> {
+        let node = self.processes.get(index).and_then(Option::as_ref);
+        node.with_context(|| format!("node {index} does not run"))
     }
 
     /// A node's wall clock.
-    pub(super) fn clock(&self, n: usize) -> Result<&Clock> {
-        self.clocks.get(n).context("the clocks cannot be moved")
+    pub(super) fn clock(&self, index: usize) -> Result<&Clock> {
+        self.clocks.get(index).context("the clocks cannot be moved")
     }
 
     /// Every member by its index.
@@ -214,8 +217,8 @@ impl Nodes {
     }
 
     /// Fails if a node exited unexpectedly.
-    pub(super) fn check(&mut self) -> Result<()> {
-        for (n, node) in self.running.iter_mut().enumerate() {
+    pub(super) fn ensure_running(&mut self) -> Result<()> {
+        for (n, node) in self.processes.iter_mut().enumerate() {
             if let Some(node) = node
                 && let Some(status) = node.exit_status()?
             {
@@ -226,8 +229,8 @@ impl Nodes {
     }
 
     /// The JSON of a GET to one node.
-    pub(super) async fn get_json(&self, n: usize, path: &'static str) -> Result<Value> {
-        let handle = self.handles.iter().nth(n).context("no such node")?;
+    pub(super) async fn get_json(&self, index: usize, path: &'static str) -> Result<Value> {
+        let handle = self.handles.iter().nth(index).context("no such node")?;
         let node = handle.live().context("the node is down")?;
         let server = node.endpoints.http;
         let response = node.run(async move { http::get(server, path).await });
@@ -249,7 +252,7 @@ impl Nodes {
                 return Ok(started_at.elapsed());
             }
 
-            self.check()?;
+            self.ensure_running()?;
             if started_at.elapsed() > timeout {
                 bail!("the cluster is not whole within {timeout:?}:{details}");
             }
@@ -279,7 +282,7 @@ impl Nodes {
 
     /// Kills everything.
     pub(super) fn kill_all(&mut self) -> Result<()> {
-        for node in self.running.iter_mut().filter_map(Option::as_mut) {
+        for node in self.processes.iter_mut().filter_map(Option::as_mut) {
             node.kill()?;
         }
         self.runtimes.clear();

@@ -39,53 +39,53 @@ pub(super) struct NodeResources {
 
 impl Plan<'_> {
     /// Returns whether any enabled fault matches.
-    pub(super) fn has(&self, predicate: impl Fn(&Kind) -> bool) -> bool {
+    pub(super) fn has_fault(&self, predicate: impl Fn(&Kind) -> bool) -> bool {
         self.faults.iter().any(predicate)
     }
 
     /// Prepares node `n`. `addresses` holds the cluster addresses of all nodes.
     pub(super) fn prepare_node(
         &self,
-        n: usize,
+        index: usize,
         addresses: &[String],
         namespace: Option<Namespace>,
     ) -> Result<NodeResources> {
-        let folder = self.folder.join(format!("node-{n}"));
+        let folder = self.folder.join(format!("node-{index}"));
         fs::create_dir_all(&folder)?;
 
         let mut environment = Vec::new();
         let mut disk = None;
         let mut clock = None;
-        if self.has(|kind| kind.needs_disks()) {
+        if self.has_fault(|kind| kind.needs_disks()) {
             disk = Some(Disk::create(&folder, FileSystem::Ext4, DISK_BYTES)?);
         }
-        if self.has(|kind| *kind == Kind::Clock) {
+        if self.has_fault(|kind| *kind == Kind::Clock) {
             let new_clock = Clock::create(&folder)?;
             environment.extend(new_clock.environment());
             clock = Some(new_clock);
         }
-        if self.has(|kind| *kind == Kind::CrashPoint) {
+        if self.has_fault(|kind| *kind == Kind::CrashPoint) {
             let file = self.folder.join(CRASH_FILE).display().to_string();
             environment.push((CRASH_VARIABLE.to_owned(), file));
         }
 
-        let link = addresses.get(n).context("no such node")?;
-        let others = addresses.iter().filter(|other| *other != link);
+        let cluster_address = addresses.get(index).context("no such node")?;
+        let others = addresses.iter().filter(|other| *other != cluster_address);
         let config = ClusterNode {
             data: &disk.as_ref().map_or(&*folder, Disk::path).join("data"),
-            link,
+            link: cluster_address,
             seeds: &others.cloned().collect::<Vec<_>>(),
-            n,
+            n: index,
             shards: self.shards,
         };
-        let old_program = self.upgrade_from.filter(|_| n < self.nodes);
+        let old_program = self.upgrade_from.filter(|_| index < self.nodes);
         let program = old_program.unwrap_or(self.umbel);
 
-        let bootstrap = if self.has(|kind| *kind == Kind::ReplaceVolumes) {
+        let bootstrap = if self.has_fault(|kind| *kind == Kind::ReplaceVolumes) {
             let file = folder.join("bootstrap-secret");
             fs::write(&file, "0123456789abcdef".repeat(2))?;
             format!(
-                "bootstrap_secret_file = '{}'\nnode_name = 'node-{n}'\n",
+                "bootstrap_secret_file = '{}'\nnode_name = 'node-{index}'\n",
                 file.display()
             )
         } else {

@@ -38,7 +38,7 @@ const REBUILDING: &[&str] = &[
 /// data, kills them and restarts them.
 pub(super) async fn cut_power(nodes: &mut Nodes, duration: Duration) -> Result<()> {
     for n in nodes.indices() {
-        nodes.node(n)?.pause()?;
+        nodes.process(n)?.pause()?;
     }
     sleep(FREEZE_DELAY).await;
     for disk in &nodes.disks {
@@ -90,13 +90,13 @@ pub(super) async fn impair_network(
 ) -> Result<()> {
     let network = nodes.network.as_ref().context("there are no wires")?;
     println!("   {impairment}");
-    let relays = network_faults::apply_impairment(network, impairment, step.draw as u64)?;
+    let relays = network_faults::apply_impairment(network, impairment, step.selector as u64)?;
     sleep(step.duration).await;
 
     // Stop queuing new packets before releasing the delayed ones.
     clear_impairment(network)?;
     for (n, relay) in relays.into_iter().enumerate() {
-        let counts = relay.end()?;
+        let counts = relay.finish()?;
         println!("   node {n}: {counts:?}");
         if counts.forwarded == 0 && nodes.spare != Some(n) {
             bail!("no packet of node {n} went through the weather");
@@ -107,7 +107,7 @@ pub(super) async fn impair_network(
 
 /// Limits a node to a tenth of a core.
 pub(super) async fn starve(nodes: &Nodes, victim: usize, duration: Duration) -> Result<()> {
-    let cpu_limit = CpuLimit::new(nodes.node(victim)?.id(), STARVED_PERMILLE)?;
+    let cpu_limit = CpuLimit::new(nodes.process(victim)?.id(), STARVED_PERMILLE)?;
     sleep(duration).await;
     drop(cpu_limit);
     Ok(())
@@ -115,7 +115,7 @@ pub(super) async fn starve(nodes: &Nodes, victim: usize, duration: Duration) -> 
 
 /// Makes the wall clocks of `victims` jump. Restoring them at the end is another jump.
 pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -> Result<()> {
-    let jumps: &[i64] = match step.draw % 5 {
+    let jumps: &[i64] = match step.selector % 5 {
         0 => &[HOUR],
         1 => &[-HOUR],
         2 => &[TEN_YEARS],
@@ -151,8 +151,8 @@ pub(super) async fn crash_at(
     step: &Step,
 ) -> Result<bool> {
     // Vary which hit of the point crashes the node.
-    let pass = 1 + step.draw / 400;
-    nodes.arm(point, pass)?;
+    let hit_number = 1 + step.selector / 400;
+    nodes.arm_crash_point(point, hit_number)?;
 
     let needs_wipe = REBUILDING.iter().any(|prefix| point.starts_with(prefix));
     if !needs_wipe && !wait_for_crash(nodes, step.duration).await {
@@ -177,7 +177,7 @@ pub(super) async fn crash_at(
 
     let was_reached = nodes.disarm()?;
     println!(
-        "   {point}, pass {pass}: {}",
+        "   {point}, pass {hit_number}: {}",
         if was_reached {
             "reached"
         } else {

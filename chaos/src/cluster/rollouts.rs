@@ -149,7 +149,7 @@ pub(super) async fn run(
 
         for (state, released) in [("paused", first_stage), ("done", total)] {
             let status = operator.wait_for(&path, state).await?;
-            let listed = operator.succeeded(&path).await?;
+            let listed = operator.succeeded_devices(&path).await?;
             observations
                 .lock()
                 .check(&name, released, total, &status, &listed)?;
@@ -173,7 +173,7 @@ impl Operator {
     /// and 404 that the node is lagging.
     async fn request(&mut self, method: &'static str, path: &str, body: &Value) -> Result<Value> {
         loop {
-            let node = self.nodes.any(&mut self.rng).await?;
+            let node = self.nodes.random_live_node(&mut self.rng).await?;
             let body = if body.is_null() {
                 String::new()
             } else {
@@ -206,7 +206,7 @@ impl Operator {
         }
     }
 
-    async fn succeeded(&mut self, path: &str) -> Result<BTreeSet<String>> {
+    async fn succeeded_devices(&mut self, path: &str) -> Result<BTreeSet<String>> {
         let mut devices = BTreeSet::new();
         let mut cursor = String::new();
         loop {
@@ -243,17 +243,21 @@ async fn run_device(
     observations: Shared,
 ) -> Result<()> {
     loop {
-        let node = nodes.any(&mut rng).await?;
+        let node = nodes.random_live_node(&mut rng).await?;
         // Connection errors are expected.
         drop(
-            node.run(connection(id.clone(), node.endpoints, observations.clone()))
-                .await?,
+            node.run(run_connection(
+                id.clone(),
+                node.endpoints,
+                observations.clone(),
+            ))
+            .await?,
         );
         sleep(PAUSE).await;
     }
 }
 
-async fn connection(id: String, endpoints: Endpoints, observations: Shared) -> Result<()> {
+async fn run_connection(id: String, endpoints: Endpoints, observations: Shared) -> Result<()> {
     let (client, mut events) = connect(&id, endpoints, true).await?;
     let thing = format!("$aws/things/{id}");
     let commands = format!("$aws/commands/things/{id}/executions/+");

@@ -101,7 +101,7 @@ pub(super) struct Step {
     /// The shard whose owner is targeted.
     pub(super) shard: u16,
     /// Random number that selects a follower, a direction, or the node to restart or spare.
-    pub(super) draw: usize,
+    pub(super) selector: usize,
     pub(super) duration: Duration,
 }
 
@@ -111,13 +111,13 @@ impl fmt::Display for Step {
             delay,
             kind,
             shard,
-            draw,
+            selector,
             duration,
         } = self;
 
         write!(
             f,
-            "after {} ms: {kind:?} of shard {shard}, draw {draw}, for {} ms",
+            "after {} ms: {kind:?} of shard {shard}, draw {selector}, for {} ms",
             delay.as_millis(),
             duration.as_millis()
         )
@@ -125,7 +125,7 @@ impl fmt::Display for Step {
 }
 
 /// Generates all faults of a run.
-pub(super) fn draw(
+pub(super) fn random_steps(
     seed: u64,
     cycles: u32,
     kinds: &[Kind],
@@ -134,22 +134,22 @@ pub(super) fn draw(
 ) -> Vec<Step> {
     let mut rng = seeded_rng(seed, RngPurpose::Faults);
     (0..cycles)
-        .map(|_| step(&mut rng, kinds, shards, duration_max))
+        .map(|_| random_step(&mut rng, kinds, shards, duration_max))
         .collect()
 }
 
 /// Returns the steps of a rolling upgrade. Each mix of releases runs for `interval`.
-pub(super) fn upgrade(nodes: usize, interval: Duration) -> impl Iterator<Item = Step> {
-    (0..nodes).map(move |draw| Step {
+pub(super) fn upgrade_steps(nodes: usize, interval: Duration) -> impl Iterator<Item = Step> {
+    (0..nodes).map(move |selector| Step {
         delay: interval,
         kind: Kind::Upgrade,
         shard: 0,
-        draw,
+        selector,
         duration: Duration::ZERO,
     })
 }
 
-fn step(rng: &mut StdRng, kinds: &[Kind], shards: u16, duration_max: Duration) -> Step {
+fn random_step(rng: &mut StdRng, kinds: &[Kind], shards: u16, duration_max: Duration) -> Step {
     let kind = kinds.choose(rng).copied().unwrap_or(Kind::KillOwner);
     // From less than an election timeout to several.
     let duration_max = u64::try_from(duration_max.as_millis()).unwrap_or(u64::MAX);
@@ -158,7 +158,7 @@ fn step(rng: &mut StdRng, kinds: &[Kind], shards: u16, duration_max: Duration) -
         delay: Duration::from_millis(rng.random_range(200..1200)),
         kind,
         shard: rng.random_range(0..shards),
-        draw: rng.random_range(0..1000),
+        selector: rng.random_range(0..1000),
         duration: Duration::from_millis(duration_millis),
     }
 }
@@ -171,7 +171,7 @@ mod tests {
     fn the_seed_determines_the_schedule() {
         let kinds = [Kind::KillOwner, Kind::PauseOwner, Kind::OneWay];
         let text = |seed| -> Vec<String> {
-            let steps = draw(seed, 50, &kinds, 8, Duration::from_secs(4));
+            let steps = random_steps(seed, 50, &kinds, 8, Duration::from_secs(4));
             steps.iter().map(ToString::to_string).collect()
         };
         assert_eq!(text(7), text(7));

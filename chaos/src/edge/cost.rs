@@ -42,7 +42,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     };
     let wait_delivered = |count| {
         until(WAIT_TIMEOUT, "the reports are delivered", || {
-            Ok((fixture.count("delivered")? >= count).then_some(()))
+            Ok((fixture.queue_count("delivered")? >= count).then_some(()))
         })
     };
     let cpu = || -> Result<Duration> { Ok(usage(agent.0.id())?.cpu + usage(sender.0.id())?.cpu) };
@@ -62,7 +62,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         resident = resident.max(usage(agent.0.id())?.resident);
     }
 
-    let share = cpu()?
+    let cpu_share = cpu()?
         .saturating_sub(cpu_before)
         .div_duration_f64(started_at.elapsed());
     wait_delivered(options.seconds + 1)?;
@@ -74,8 +74,8 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         options.kind,
         resident / 1000,
         goal(resident <= RESIDENT_BYTES_GOAL),
-        share * 100.0,
-        goal(share <= CORE_SHARE_GOAL),
+        cpu_share * 100.0,
+        goal(cpu_share <= CORE_SHARE_GOAL),
     );
 
     drop((agent, sender, fixture));

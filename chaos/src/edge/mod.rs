@@ -108,7 +108,7 @@ impl EdgeFixture {
     }
 
     /// Reads a queue counter from `umbel-edge status`.
-    fn count(&self, name: &str) -> Result<u64> {
+    fn queue_count(&self, name: &str) -> Result<u64> {
         let output = outcome(&mut self.command(&["status", "--json"]), "")?;
         let status: Value = serde_json::from_str(&output.out).context(output.error)?;
         let count = status.pointer(&format!("/queue/{name}"));

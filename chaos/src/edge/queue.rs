@@ -75,7 +75,7 @@ struct Verdict {
     lost: u64,
     reordered: usize,
     duplicated: usize,
-    foreign: usize,
+    unexpected: usize,
 }
 
 pub(crate) async fn run(options: Options) -> Result<ExitCode> {
@@ -92,10 +92,11 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         folder.display()
     );
 
-    let mut void_reason = None;
+    let mut inconclusive_reason = None;
     let mut disk = None;
     if power_cuts > 0 {
-        void_reason = check_controls(options.control_cycles, options.file_system, &folder).await?;
+        inconclusive_reason =
+            check_controls(options.control_cycles, options.file_system, &folder).await?;
         disk = Some(Disk::create(&folder, options.file_system, DISK_BYTES)?);
     }
     let dir = disk
@@ -109,34 +110,35 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     faults.shuffle(&mut rng);
 
     let mut acknowledged = 0;
-    let mut with_backlog = 0;
+    let mut faults_with_backlog = 0;
     for (cycles_left, disk_to_cut) in (2..=faults.len() as u64 + 1).rev().zip(faults) {
-        let share = (events - acknowledged) / cycles_left;
-        acknowledged = run_cycle(&fixture, acknowledged, share, disk_to_cut, &mut rng).await?;
-        with_backlog += usize::from(stored(&fixture)? < acknowledged);
+        let cycle_events = (events - acknowledged) / cycles_left;
+        acknowledged =
+            run_cycle(&fixture, acknowledged, cycle_events, disk_to_cut, &mut rng).await?;
+        faults_with_backlog += usize::from(stored_event_count(&fixture)? < acknowledged);
     }
     finish(&fixture, acknowledged, events)?;
 
     let verdict = check_arrivals(&arrivals(&fixture)?, events);
-    let delivered = fixture.count("delivered")?;
-    let repairs = fixture.count("repairs")?;
+    let delivered = fixture.queue_count("delivered")?;
+    let repairs = fixture.queue_count("repairs")?;
     let Verdict {
         lost,
         reordered,
         duplicated,
-        foreign,
+        unexpected,
     } = verdict;
     println!(
-        "edge: {events} events over {kills} kills and {power_cuts} power cuts, {with_backlog} of them while events waited: \
-         {lost} lost, {reordered} reordered, {duplicated} stored twice, {foreign} foreign; {delivered} delivered, {repairs} repairs of the file"
+        "edge: {events} events over {kills} kills and {power_cuts} power cuts, {faults_with_backlog} of them while events waited: \
+         {lost} lost, {reordered} reordered, {duplicated} stored twice, {unexpected} foreign; {delivered} delivered, {repairs} repairs of the file"
     );
 
-    let void_reason = void_reason
-        .or_else(|| (with_backlog == 0).then(|| "no fault met a waiting event".to_owned()));
-    if let Some(reason) = &void_reason {
+    let inconclusive_reason = inconclusive_reason
+        .or_else(|| (faults_with_backlog == 0).then(|| "no fault met a waiting event".to_owned()));
+    if let Some(reason) = &inconclusive_reason {
         println!("void: {reason}");
     }
-    if void_reason.is_some() || verdict != Verdict::default() || repairs > 0 {
+    if inconclusive_reason.is_some() || verdict != Verdict::default() || repairs > 0 {
         return Ok(ExitCode::FAILURE);
     }
 
@@ -151,35 +153,34 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
 /// events.
 async fn run_cycle(
     fixture: &EdgeFixture,
-    from: u64,
-    share: u64,
+    first_event: u64,
+    cycle_events: u64,
     disk_to_cut: Option<&Disk>,
     rng: &mut impl Rng,
 ) -> Result<u64> {
     // Stay offline in a third of the cycles, so that the next one starts with a backlog.
     let is_online = rng.random_ratio(2, 3);
     let steps = rng.random_range(1..=STEPS);
-    let stored_before = stored(fixture)?;
+    let stored_before = stored_event_count(fixture)?;
     let mut agent = is_online
         .then(|| fixture.spawn(&["run", "--backoff-max=1s"]))
         .transpose()?;
-    let mut producer = Producer::start(fixture, from)?;
+    let mut producer = Producer::start(fixture, first_event)?;
 
     // Wait for activity, so that the fault hits busy processes even on a slow machine.
-    producer.write(share.min(1))?;
+    producer.write(cycle_events.min(1))?;
     until(WAIT_TIMEOUT, "the device is at work", || {
         producer.process.ensure_alive()?;
         agent.as_mut().map(EdgeProcess::ensure_alive).transpose()?;
-        let is_queued = producer.acknowledged() > from;
-        Ok(
-            (share == 0 || is_queued && (!is_online || stored(fixture)? > stored_before))
-                .then_some(()),
-        )
+        let is_queued = producer.acknowledged() > first_event;
+        Ok((cycle_events == 0
+            || is_queued && (!is_online || stored_event_count(fixture)? > stored_before))
+            .then_some(()))
     })?;
 
     for step in 0..steps {
         sleep(STEP).await;
-        producer.write(share * (step + 1) / steps - share * step / steps)?;
+        producer.write(cycle_events * (step + 1) / steps - cycle_events * step / steps)?;
     }
     sleep(Duration::from_micros(rng.random_range(0..3000))).await;
 
@@ -196,32 +197,32 @@ async fn run_cycle(
 }
 
 /// Queues the remaining events without faults, and waits for their delivery.
-fn finish(fixture: &EdgeFixture, from: u64, events: u64) -> Result<()> {
+fn finish(fixture: &EdgeFixture, first_event: u64, events: u64) -> Result<()> {
     let mut agent = fixture.spawn(&["run", "--backoff-max=1s"])?;
-    let mut producer = Producer::start(fixture, from)?;
-    producer.write(events - from)?;
+    let mut producer = Producer::start(fixture, first_event)?;
+    producer.write(events - first_event)?;
     until(WAIT_TIMEOUT, "all events are queued", || {
         producer.process.ensure_alive()?;
         Ok((producer.acknowledged() >= events).then_some(()))
     })?;
 
-    let mut remaining = fixture.count("items")?;
+    let mut remaining = fixture.queue_count("items")?;
     while remaining > 0 {
         remaining = until(WAIT_TIMEOUT, "the queue gets shorter", || {
             agent.ensure_alive()?;
-            Ok(Some(fixture.count("items")?).filter(|count| *count < remaining))
+            Ok(Some(fixture.queue_count("items")?).filter(|count| *count < remaining))
         })?;
     }
     Ok(())
 }
 
 impl Producer {
-    fn start(fixture: &EdgeFixture, from: u64) -> Result<Self> {
+    fn start(fixture: &EdgeFixture, first_event: u64) -> Result<Self> {
         let mut process = fixture.spawn(&["send", "event"])?;
         let input = process.0.stdin.take().context("a pipe")?;
         let mut output = BufReader::new(process.0.stdout.take().context("a pipe")?);
 
-        let acknowledged = Arc::new(AtomicU64::new(from));
+        let acknowledged = Arc::new(AtomicU64::new(first_event));
         let count = Arc::clone(&acknowledged);
         let reader = thread::spawn(move || {
             let mut id = String::new();
@@ -234,7 +235,7 @@ impl Producer {
         Ok(Self {
             process,
             input,
-            next: from,
+            next: first_event,
             acknowledged,
             reader,
         })
@@ -260,7 +261,7 @@ impl Producer {
     }
 }
 
-fn stored(fixture: &EdgeFixture) -> Result<u64> {
+fn stored_event_count(fixture: &EdgeFixture) -> Result<u64> {
     let count = fixture.get("event-count")?;
     Ok(count.get("count").and_then(Value::as_u64).unwrap_or(0))
 }
@@ -292,7 +293,7 @@ fn check_arrivals(arrivals: &[u64], events: u64) -> Verdict {
         lost: events - distinct.len() as u64,
         reordered: expected.windows(2).filter(|pair| !pair.is_sorted()).count(),
         duplicated: expected.len() - distinct.len(),
-        foreign: arrivals.len() - expected.len(),
+        unexpected: arrivals.len() - expected.len(),
     }
 }
 
@@ -307,7 +308,7 @@ mod tests {
             lost: 2,
             reordered: 1,
             duplicated: 1,
-            foreign: 1,
+            unexpected: 1,
         };
         assert_eq!(check_arrivals(&[0, 3, 2, 2, 9], 5), verdict);
     }

@@ -132,7 +132,7 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
         "the neighbour was cut off: {:?}",
         echo_client.await
     );
-    let open_connections = settled(endpoints.http).await?;
+    let open_connections = wait_for_connections_to_close(endpoints.http).await?;
     stop.send_replace(true);
     let echoes = echo_client.await??;
 
@@ -208,15 +208,15 @@ async fn send_mutated_packets(
 }
 
 async fn send(
-    n: u16,
+    index: u16,
     mut rng: StdRng,
     broker: SocketAddr,
     sent_target: u64,
     counts: &Counts,
 ) -> Result<()> {
     while counts.sent.load(Ordering::Relaxed) < sent_target {
-        let (bytes, packet_count) = generate_input(n, &mut rng);
-        let stream = connected(broker, &mut rng)
+        let (bytes, packet_count) = generate_input(index, &mut rng);
+        let stream = open_socket(broker, &mut rng)
             .await
             .context("the node takes no connections")?;
         let result = timeout(CLOSE_TIMEOUT, send_and_drain(stream, &bytes)).await;
@@ -231,7 +231,7 @@ async fn send(
 }
 
 /// Connects from a random loopback address, to avoid exhausting the ports of one.
-async fn connected(broker: SocketAddr, rng: &mut StdRng) -> io::Result<TcpStream> {
+async fn open_socket(broker: SocketAddr, rng: &mut StdRng) -> io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     let source = Ipv4Addr::new(127, 1, rng.random(), rng.random_range(1..255));
     socket.bind(SocketAddr::from((source, 0)))?;
@@ -239,7 +239,7 @@ async fn connected(broker: SocketAddr, rng: &mut StdRng) -> io::Result<TcpStream
 }
 
 /// Returns the bytes for one connection and the number of mutated packets in them.
-fn generate_input(n: u16, rng: &mut StdRng) -> (Vec<u8>, u64) {
+fn generate_input(index: u16, rng: &mut StdRng) -> (Vec<u8>, u64) {
     let version = if rng.random() {
         Version::V4
     } else {
@@ -251,7 +251,7 @@ fn generate_input(n: u16, rng: &mut StdRng) -> (Vec<u8>, u64) {
         return (mutated_connect(version, rng), 1);
     }
 
-    let mut bytes = connect(version, &format!("rubbish-{n}"));
+    let mut bytes = connect(version, &format!("rubbish-{index}"));
     let burst = rng.random_range(1..=BURST_MAX);
     for _ in 0..burst {
         bytes.extend(mutated_packet(version, rng));
@@ -270,7 +270,7 @@ async fn send_and_drain(mut stream: TcpStream, bytes: &[u8]) {
 }
 
 /// Returns the connection gauge once only the well-behaved client is left, or on timeout.
-async fn settled(api: SocketAddr) -> Result<f64> {
+async fn wait_for_connections_to_close(api: SocketAddr) -> Result<f64> {
     let started_at = Instant::now();
     loop {
         let page = http::get(api, "/metrics").await?.text();

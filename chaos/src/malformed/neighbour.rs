@@ -26,12 +26,12 @@ impl EchoClient {
         let mut client = Self(TcpStream::connect(broker).await?);
         client.0.set_nodelay(true)?;
         client.0.write_all(&connect(Version::V4, NAME)).await?;
-        ensure!(client.packet().await? == [0x20, 2, 0, 0], "CONNACK");
+        ensure!(client.read_packet().await? == [0x20, 2, 0, 0], "CONNACK");
         let mut subscribe = vec![0, 1];
         subscribe.extend(text(TOPIC));
         subscribe.push(0);
         client.0.write_all(&framed(0x82, &subscribe)).await?;
-        ensure!(client.packet().await? == [0x90, 3, 0, 1, 0], "SUBACK");
+        ensure!(client.read_packet().await? == [0x90, 3, 0, 1, 0], "SUBACK");
         Ok(client)
     }
 
@@ -43,7 +43,7 @@ impl EchoClient {
             let publish = framed(0x30, &body);
             self.0.write_all(&publish).await?;
 
-            let echo = timeout(ECHO_TIMEOUT, self.packet())
+            let echo = timeout(ECHO_TIMEOUT, self.read_packet())
                 .await
                 .with_context(|| format!("message {number} did not come back"))??;
             ensure!(
@@ -58,7 +58,7 @@ impl EchoClient {
     }
 
     /// The next packet; ours are shorter than 128 bytes.
-    async fn packet(&mut self) -> Result<Vec<u8>> {
+    async fn read_packet(&mut self) -> Result<Vec<u8>> {
         let mut header = [0; 2];
         self.0.read_exact(&mut header).await?;
         let [_, length] = header;

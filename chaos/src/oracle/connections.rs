@@ -18,7 +18,7 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
         let mut later_connections = events.connections.iter().skip(index + 1);
         let next_connect = later_connections
             .find(|next_connect| next_connect.device == connection.device)
-            .map(|next_connect| next_connect.opened);
+            .map(|next_connect| next_connect.opened_at);
         let wills = events
             .wills
             .get(&connection.number)
@@ -55,7 +55,7 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
         check(
             "G8 a replaced connection closes",
             next_connect.is_some(),
-            connection.closed.is_some(),
+            connection.closed_at.is_some(),
         );
 
         check_ending(events, connection, wills, next_connect, &mut check);
@@ -71,14 +71,14 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
 }
 
 /// A late CONNECT counts as a reconnect within the grace period. Its own will then announces the device's absence.
-fn has_will_of_rival(events: &Events, connection: &DeviceConnection) -> bool {
+fn has_competing_will(events: &Events, connection: &DeviceConnection) -> bool {
     let competing_connects = events
         .failed_connects
         .iter()
-        .filter(|(device, _)| connection.has_rival && *device == connection.device);
+        .filter(|(device, _)| connection.has_competing_connect && *device == connection.device);
     competing_connects
         .filter_map(|(_, number)| events.wills.get(number)?.first())
-        .any(|at| *at > connection.opened)
+        .any(|at| *at > connection.opened_at)
 }
 
 /// `next_connect` is the time of the device's next connection.
@@ -93,9 +93,9 @@ fn check_ending(
         return;
     };
 
-    let is_calm = |until| events.is_calm(ended_at..until);
+    let is_fault_free = |until| events.is_fault_free(ended_at..until);
     let is_reachable = |time| events.is_reachable(connection.gateway, time);
-    let is_reported = is_reachable(connection.opened..next_connect.unwrap_or(Duration::MAX))
+    let is_reported = is_reachable(connection.opened_at..next_connect.unwrap_or(Duration::MAX))
         && !next_connect.is_some_and(|next_connect| {
             events
                 .missing_links
@@ -118,18 +118,18 @@ fn check_ending(
     check(
         "G6 a device that stays away has a will",
         is_lost,
-        first_will.is_some() || has_will_of_rival(events, connection),
+        first_will.is_some() || has_competing_will(events, connection),
     );
     check(
         "G6 a DISCONNECT has no will",
-        end_reason == Ending::Disconnect && is_reported && !connection.has_rival,
+        end_reason == Ending::Disconnect && is_reported && !connection.has_competing_connect,
         first_will.is_none(),
     );
 
-    let before_crash = connection.opened..ended_at.saturating_sub(Duration::from_millis(20));
+    let before_crash = connection.opened_at..ended_at.saturating_sub(Duration::from_millis(20));
     let has_reconnected = end_reason == Ending::GatewayCrash
         && is_reachable(before_crash)
-        && !connection.has_rival
+        && !connection.has_competing_connect
         && next_connect
             .is_some_and(|next_connect| next_connect + DETECTION < ended_at + events.grace);
     check(
@@ -146,7 +146,7 @@ fn check_ending(
     check(
         "G6 a will arrives once",
         last_will.is_some_and(|last_will| {
-            is_calm(last_will) || events.has_stable_owners(connection.opened..last_will)
+            is_fault_free(last_will) || events.has_stable_owners(connection.opened_at..last_will)
         }),
         wills.len() == 1,
     );
@@ -162,10 +162,10 @@ fn check_detection(
     let Some((ended_at, end_reason)) = connection.ended else {
         return;
     };
-    let is_calm = |until| events.is_calm(ended_at..until);
+    let is_fault_free = |until| events.is_fault_free(ended_at..until);
     check(
         "G11 the gateway keeps a healthy connection",
-        is_calm(ended_at) && !connection.has_rival,
+        is_fault_free(ended_at) && !connection.has_competing_connect,
         end_reason != Ending::ClosedByGateway,
     );
 
@@ -186,13 +186,13 @@ fn check_detection(
             "G8 a takeover is immediate",
             Ending::TakeOver,
             next_connect,
-            connection.closed,
+            connection.closed_at,
         ),
     ] {
         let deadline = since.map(|since| since + DETECTION);
         check(
             rule,
-            end_reason == expected_reason && deadline.is_some_and(is_calm),
+            end_reason == expected_reason && deadline.is_some_and(is_fault_free),
             detected_at.is_some() && detected_at <= deadline,
         );
     }
@@ -217,8 +217,8 @@ fn check_presence(
     // An owner cannot distinguish a gateway that is unreachable for the grace period from a dead one.
     let has_grace_expired = early_offline.is_some_and(|at| {
         let grace_start = (at + DETECTION).saturating_sub(events.grace);
-        !events.is_reachable(connection.gateway, connection.opened..grace_start)
-            && !events.is_calm(at..at)
+        !events.is_reachable(connection.gateway, connection.opened_at..grace_start)
+            && !events.is_fault_free(at..at)
     });
     check(
         "G7 a connected device is never offline",
@@ -228,11 +228,13 @@ fn check_presence(
 
     for read in &events.presence_reads {
         let is_connected = read.device == connection.device
-            && connection.opened < read.time.start
+            && connection.opened_at < read.time.start
             && read.time.end < ended_at;
         check(
             "G7 a connected device is read as online",
-            is_connected && !connection.has_rival && events.is_calm(read.time.clone()),
+            is_connected
+                && !connection.has_competing_connect
+                && events.is_fault_free(read.time.clone()),
             read.presence == Presence::Online,
         );
     }

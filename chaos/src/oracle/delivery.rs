@@ -28,7 +28,7 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
     for burst in &events.bursts {
         verdict.check_if(
             "G3 pipelined updates keep their order",
-            burst.accepted.len() > 1 && events.is_calm(burst.time.clone()),
+            burst.accepted.len() > 1 && events.is_fault_free(burst.time.clone()),
             burst
                 .accepted
                 .is_sorted_by(|first, second| first.0 < second.0 && first.1 < second.1),

@@ -10,7 +10,7 @@ const RECOVERY: Duration = Duration::from_secs(5);
 const SHARD_LOAD: Duration = Duration::from_secs(3);
 
 impl Events {
-    pub(super) fn is_calm(&self, time: Range<Duration>) -> bool {
+    pub(super) fn is_fault_free(&self, time: Range<Duration>) -> bool {
         self.has_stable_owners(time.start.saturating_sub(SHARD_LOAD)..time.end)
             && self.disruptions_during(time).next().is_none()
     }

@@ -11,8 +11,8 @@ fn update(marker: u64, began: u64, ended: u64, outcome: Outcome) -> Operation {
     };
     Operation {
         action,
-        began: at(began),
-        ended: at(ended),
+        started_at: at(began),
+        ended_at: at(ended),
         outcome,
         node: 0,
     }
@@ -25,8 +25,8 @@ fn read(began: u64, ended: u64, version: u64, marker: u64) -> Operation {
     };
     Operation {
         action: Action::Read,
-        began: at(began),
-        ended: at(ended),
+        started_at: at(began),
+        ended_at: at(ended),
         outcome,
         node: 0,
     }
@@ -75,8 +75,8 @@ fn a_lost_acknowledged_write_is_found() {
     assert!(!violations(stepped_back).is_empty());
     let gone = Operation {
         action: Action::Read,
-        began: at(4),
-        ended: at(5),
+        started_at: at(4),
+        ended_at: at(5),
         outcome: Outcome::Missing,
         node: 0,
     };
@@ -101,12 +101,15 @@ fn an_idle_queue_or_missing_sessions_make_a_run_void() {
     let count = COMPARED_MIN;
     let updates = (0..count).map(|n| update(n, 2 * n, 2 * n + 1, ok(n + 1)));
     events.devices.insert("d".into(), updates.collect());
-    assert!(check_history(&events).is_void(), "no session was seen");
+    assert!(
+        check_history(&events).is_inconclusive(),
+        "no session was seen"
+    );
     events.epochs.insert("c".into(), vec![1]);
-    assert!(!check_history(&events).is_void());
+    assert!(!check_history(&events).is_inconclusive());
     events.acknowledged.insert("q".into(), Vec::new());
     assert!(
-        check_history(&events).is_void(),
+        check_history(&events).is_inconclusive(),
         "the queue acknowledged no message"
     );
 }
@@ -135,8 +138,8 @@ fn a_conflict_without_a_reason_is_found() {
             marker: 99,
             expected: Some(1),
         },
-        began: at(began),
-        ended: at(ended),
+        started_at: at(began),
+        ended_at: at(ended),
         outcome: Outcome::Conflict,
         node: 0,
     };
@@ -158,7 +161,7 @@ fn a_repeated_epoch_and_a_lost_message_are_found() {
     let counts = (verdict.queued, verdict.received, verdict.receptions);
     assert_eq!(counts, (3, 2, 3));
     assert!((verdict.receptions_per_message - 1.5).abs() < f64::EPSILON);
-    assert!(verdict.is_void(), "too few comparisons");
+    assert!(verdict.is_inconclusive(), "too few comparisons");
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn the_clock_that_most_others_differ_from_is_the_wrong_one() {
             .map(|(at, clock)| ClockOffset {
                 node: NodeId(at as u64),
                 ahead_ms: clock - clocks[mine],
-                error: Duration::ZERO,
+                uncertainty: Duration::ZERO,
                 is_skewed: (clock - clocks[mine]).abs() > 1000,
             })
             .collect();

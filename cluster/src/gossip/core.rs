@@ -56,9 +56,9 @@ pub(super) struct Core {
     /// Stretches the timers that are set from now on.
     multiplier: u32,
     now: Duration,
-    greet_at: Duration,
+    next_hello_at: Duration,
     /// Round-robin cursor over the addresses to greet.
-    greet_cursor: usize,
+    hello_cursor: usize,
     /// Contact addresses: the seeds and those in the cluster map.
     contacts: BTreeSet<SocketAddr>,
     /// The node that responded at each contact address, which can differ from its advertised
@@ -94,8 +94,8 @@ impl Core {
             timer_count: 0,
             multiplier: 1,
             now: Duration::ZERO,
-            greet_at: Duration::ZERO,
-            greet_cursor: 0,
+            next_hello_at: Duration::ZERO,
+            hello_cursor: 0,
             contacts: BTreeSet::new(),
             contact_nodes: BTreeMap::new(),
             effects: Effects::default(),
@@ -109,7 +109,7 @@ impl Core {
         self.contact_nodes
             .retain(|address, _| contacts.contains(address));
         self.contacts = contacts;
-        self.greet_at = self.now;
+        self.next_hello_at = self.now;
     }
 
     pub(super) fn set_unreachable(&mut self, peers: BTreeSet<NodeId>) {
@@ -126,13 +126,13 @@ impl Core {
     }
 
     pub(super) fn gossip_port(&self) -> u16 {
-        self.foca.identity().gossip.port()
+        self.foca.identity().gossip_address.port()
     }
 
     /// Announces new addresses by renewing this node's identity.
-    pub(super) fn moved(&mut self, link: SocketAddr, gossip: SocketAddr) {
+    pub(super) fn set_addresses(&mut self, link_address: SocketAddr, gossip_address: SocketAddr) {
         let identity = self.foca.identity();
-        if (identity.link, identity.gossip) == (link, gossip) {
+        if (identity.link_address, identity.gossip_address) == (link_address, gossip_address) {
             return;
         }
 
@@ -140,15 +140,15 @@ impl Core {
             return;
         };
         let new_identity = Identity {
-            link,
-            gossip,
+            link_address,
+            gossip_address,
             ..renewed
         };
 
         // The call fails only if the identity is unchanged.
         drop(self.foca.change_identity(new_identity, &mut self.foca_out));
-        self.drain();
-        self.greet_at = self.now;
+        self.drain_foca_output();
+        self.next_hello_at = self.now;
     }
 
     pub(super) fn set_keys(&mut self, keys: Keys) {
@@ -177,7 +177,7 @@ impl Core {
         let content = wire::decode(content).map_err(|_error| PacketError::Content)?;
         match content {
             Content::Hello {
-                me: peer_identity,
+                sender: peer_identity,
                 answer: wants_reply,
             } => {
                 let is_sender = (peer_identity.node, peer_identity.boot) == (sender, boot);
@@ -204,7 +204,7 @@ impl Core {
                 }
 
                 let result = self.foca.handle_data(&filtered.message, &mut self.foca_out);
-                self.drain();
+                self.drain_foca_output();
                 result.map_err(|_error| PacketError::Content)?;
             },
         }
@@ -228,26 +228,26 @@ impl Core {
             let timer = entry.remove();
             // An error only means that a probe was incomplete. foca recovers automatically.
             drop(self.foca.handle_timer(timer, &mut self.foca_out));
-            self.drain();
+            self.drain_foca_output();
         }
 
-        if now >= self.greet_at {
-            self.greet_at = now + HELLO_INTERVAL;
+        if now >= self.next_hello_at {
+            self.next_hello_at = now + HELLO_INTERVAL;
             self.send_hello_to_missing();
             self.spread_suspects();
         }
     }
 
     /// The time of the next [`Self::advance`] call.
-    pub(super) fn due(&self) -> Duration {
+    pub(super) fn next_deadline(&self) -> Duration {
         let timer = self.timers.first_key_value().map(|((due, _), _)| *due);
-        timer.map_or(self.greet_at, |due| due.min(self.greet_at))
+        timer.map_or(self.next_hello_at, |due| due.min(self.next_hello_at))
     }
 
     /// Announces the departure, so that peers need not detect it.
     pub(super) fn leave(&mut self) {
         drop(self.foca.leave_cluster(&mut self.foca_out));
-        self.drain();
+        self.drain_foca_output();
     }
 
     /// Takes the pending effects.
@@ -268,7 +268,7 @@ impl Core {
         let mut addresses = Vec::new();
         // Members that are down are not listed, so a dead node has no suspected links.
         for member in self.foca.iter_members().map(foca::Member::id) {
-            addresses.push(member.gossip);
+            addresses.push(member.gossip_address);
             if self.unreachable.contains(&member.node) {
                 self.suspects
                     .insert(Link::new(node_id, member.node), LIFETIME_SECONDS, self.now);
@@ -291,14 +291,14 @@ impl Core {
     /// Sends a hello to contact addresses without a live member.
     fn send_hello_to_missing(&mut self) {
         let mut live_nodes = BTreeSet::from([self.foca.identity().node]);
-        let mut live_addresses = BTreeSet::from([self.foca.identity().gossip]);
+        let mut live_addresses = BTreeSet::from([self.foca.identity().gossip_address]);
         let mut missing = self.contacts.clone();
         for member in self.foca.iter_membership_state() {
             if member.state() == foca::State::Down {
-                missing.insert(member.id().gossip);
+                missing.insert(member.id().gossip_address);
             } else {
                 live_nodes.insert(member.id().node);
-                live_addresses.insert(member.id().gossip);
+                live_addresses.insert(member.id().gossip_address);
             }
         }
 
@@ -311,10 +311,10 @@ impl Core {
         missing.retain(|address| !live_addresses.contains(address) && !is_live(address));
 
         let mut missing: Vec<SocketAddr> = missing.into_iter().collect();
-        let first = self.greet_cursor % missing.len().max(1);
+        let first = self.hello_cursor % missing.len().max(1);
         missing.rotate_left(first);
         for address in missing.into_iter().take(GREETED_MAX) {
-            self.greet_cursor = self.greet_cursor.wrapping_add(1);
+            self.hello_cursor = self.hello_cursor.wrapping_add(1);
             self.send_hello(address, true);
         }
     }
@@ -324,7 +324,7 @@ impl Core {
         self.send(
             to,
             &Content::Hello {
-                me: identity,
+                sender: identity,
                 answer: wants_reply,
             },
         );
@@ -341,7 +341,7 @@ impl Core {
         let is_full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
         if !is_full && !self.foca.iter_membership_state().any(is_live_match) {
             drop(self.foca.announce(other, &mut self.foca_out));
-            self.drain();
+            self.drain_foca_output();
         }
     }
 
@@ -361,13 +361,13 @@ impl Core {
     }
 
     /// Processes foca's pending packets, timers and notifications.
-    fn drain(&mut self) {
+    fn drain_foca_output(&mut self) {
         while let Some((to, message)) = self.foca_out.to_send() {
             let content = Content::Member {
                 boot: to.boot.0,
                 message: message.into(),
             };
-            self.send(to.gossip, &content);
+            self.send(to.gossip_address, &content);
         }
 
         while let Some((delay, timer)) = self.foca_out.to_schedule() {
@@ -391,7 +391,7 @@ impl Core {
             OwnedNotification::Rename(_, id) => (MembershipEvent::Again, id.node),
             OwnedNotification::Rejoin(id) => {
                 // Peers that declared this node dead need its new identity.
-                self.greet_at = self.now;
+                self.next_hello_at = self.now;
                 (MembershipEvent::Renewed, id.node)
             },
             OwnedNotification::Active | OwnedNotification::Idle | OwnedNotification::Defunct => {

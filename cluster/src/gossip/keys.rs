@@ -41,7 +41,7 @@ impl Keys {
         (self.current.id, &self.current.secret)
     }
 
-    pub(super) fn accepts(&self, id: u32) -> Option<&[u8]> {
+    pub(super) fn secret_for(&self, id: u32) -> Option<&[u8]> {
         let mut keys = std::iter::once(&self.current).chain(&self.others);
         keys.find(|key| key.id == id).map(|key| &key.secret[..])
     }

@@ -46,7 +46,7 @@ impl Meters {
         }
     }
 
-    pub(super) fn received(&self, outcome: Result<(), PacketError>) {
+    pub(super) fn count_received(&self, outcome: Result<(), PacketError>) {
         match outcome {
             Ok(()) => self.packets_in.increment(1),
             Err(error) => {
@@ -67,7 +67,7 @@ impl Meters {
         }
     }
 
-    pub(super) fn members(&self, alive: usize, down: usize) {
+    pub(super) fn set_member_counts(&self, alive: usize, down: usize) {
         let count = |number: usize| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
         self.alive.set(count(alive));
         self.down.set(count(down));

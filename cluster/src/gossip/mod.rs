@@ -65,9 +65,9 @@ pub struct Member {
     pub node: NodeId,
     pub boot: Boot,
     /// Address of the link listener.
-    pub link: SocketAddr,
+    pub link_address: SocketAddr,
     /// Address of the gossip socket.
-    pub gossip: SocketAddr,
+    pub gossip_address: SocketAddr,
     /// Bitmask of roles.
     pub roles: u8,
     /// Its failure domain.
@@ -83,8 +83,8 @@ impl Member {
         Self {
             node: id.node,
             boot: id.boot,
-            link: id.link,
-            gossip: id.gossip,
+            link_address: id.link_address,
+            gossip_address: id.gossip_address,
             roles: id.roles,
             zone: id.zone.clone(),
             version: id.version,
@@ -140,8 +140,8 @@ impl Gossip {
         let socket = UdpSocket::bind(bind).await.map_err(bind_error)?;
         let local_addr = socket.local_addr().map_err(bind_error)?;
         let mut identity = config.identity;
-        if identity.gossip.port() == 0 {
-            identity.gossip.set_port(local_addr.port());
+        if identity.gossip_address.port() == 0 {
+            identity.gossip_address.set_port(local_addr.port());
         }
 
         let core = core::Core::new(
@@ -207,9 +207,12 @@ impl Gossip {
     }
 
     /// Changes this node's advertised addresses.
-    pub async fn set_addresses(&self, link: SocketAddr, gossip: SocketAddr) {
-        self.send_command(GossipCommand::Moved { link, gossip })
-            .await;
+    pub async fn set_addresses(&self, link_address: SocketAddr, gossip_address: SocketAddr) {
+        self.send_command(GossipCommand::Moved {
+            link: link_address,
+            gossip: gossip_address,
+        })
+        .await;
     }
 
     /// Announces that this node is leaving and stops. Peers mark it as down immediately.

@@ -17,7 +17,7 @@ impl ReplayWindow {
         if number > self.highest {
             return true;
         }
-        number != 0 && self.highest - number < SPAN && !self.marked(number)
+        number != 0 && self.highest - number < SPAN && !self.is_marked(number)
     }
 
     /// Remembers a number.
@@ -35,7 +35,7 @@ impl ReplayWindow {
         }
     }
 
-    fn marked(&self, number: u64) -> bool {
+    fn is_marked(&self, number: u64) -> bool {
         let (word_index, mask) = word_index_and_mask(number);
         self.seen
             .get(word_index)

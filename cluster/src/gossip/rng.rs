@@ -11,7 +11,7 @@ impl SplitMix64 {
         Self(seed)
     }
 
-    fn draw(&mut self) -> u64 {
+    fn next_value(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -24,17 +24,17 @@ impl rand_core::TryRng for SplitMix64 {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        let [_, _, _, _, a, b, c, d] = self.draw().to_be_bytes();
+        let [_, _, _, _, a, b, c, d] = self.next_value().to_be_bytes();
         Ok(u32::from_be_bytes([a, b, c, d]))
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        Ok(self.draw())
+        Ok(self.next_value())
     }
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         for chunk in bytes.chunks_mut(8) {
-            let random_bytes = self.draw().to_le_bytes();
+            let random_bytes = self.next_value().to_le_bytes();
             for (byte, value) in chunk.iter_mut().zip(random_bytes) {
                 *byte = value;
             }

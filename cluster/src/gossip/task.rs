@@ -99,7 +99,7 @@ impl GossipDriver {
 
         let members = self.core.members();
         let alive = members.iter().filter(|member| member.alive).count();
-        self.meters.members(alive, members.len() - alive);
+        self.meters.set_member_counts(alive, members.len() - alive);
         self.members.send_if_modified(|current| {
             let changed = *current != members;
             *current = members;
@@ -123,12 +123,12 @@ impl GossipDriver {
         if let Err(error) = outcome {
             debug!(%from, reason = error.name(), "gossip packet refused");
         }
-        self.meters.received(outcome);
+        self.meters.count_received(outcome);
     }
 
     /// Updates the contact addresses. A seed is a link address. Gossip may use another port,
     /// usually the same on all nodes, so both ports are contacted.
-    fn resolved(&mut self, seeds: &BTreeSet<SocketAddr>) {
+    fn update_contacts(&mut self, seeds: &BTreeSet<SocketAddr>) {
         let port = self.core.gossip_port();
         let on_gossip_port = seeds.iter().map(|seed| SocketAddr::new(seed.ip(), port));
         let mut contacts: BTreeSet<SocketAddr> = seeds.union(&self.contacts).copied().collect();
@@ -153,7 +153,7 @@ pub(super) async fn run(mut driver: GossipDriver) {
     loop {
         let now = driver.now();
         if now > due + STALL {
-            health.stalled(BootInstant::now());
+            health.record_stall(BootInstant::now());
         }
         driver
             .core
@@ -161,23 +161,23 @@ pub(super) async fn run(mut driver: GossipDriver) {
         driver.core.advance(now);
         driver.apply_effects().await;
 
-        due = driver.core.due().min(now + TICK_INTERVAL);
+        due = driver.core.next_deadline().min(now + TICK_INTERVAL);
         let wake_at = driver.started_at + due;
         tokio::select! {
             packet = driver.socket.recv_from(&mut buffer) => driver.received(packet, &mut buffer).await,
             () = sleep_until(wake_at) => {},
             Ok(()) = seeds.changed() => {
                 let seeds = seeds.borrow_and_update().clone();
-                driver.resolved(&seeds);
+                driver.update_contacts(&seeds);
             },
             order = driver.commands.recv() => match order {
                 Some(GossipCommand::Keys(keys)) => driver.core.set_keys(keys),
                 Some(GossipCommand::Contacts(places)) => {
                     driver.contacts = places;
                     let seeds = seeds.borrow().clone();
-                    driver.resolved(&seeds);
+                    driver.update_contacts(&seeds);
                 },
-                Some(GossipCommand::Moved { link, gossip }) => driver.core.moved(link, gossip),
+                Some(GossipCommand::Moved { link, gossip }) => driver.core.set_addresses(link, gossip),
                 Some(GossipCommand::Unreachable(peers)) => driver.core.set_unreachable(peers),
                 Some(GossipCommand::Leave) => {
                     driver.core.leave();

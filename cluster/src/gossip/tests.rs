@@ -21,7 +21,7 @@ fn all_nodes_discover_each_other_from_one_seed() {
         for node in 0..5 {
             let seen = net.members(node);
             assert!(seen.iter().all(|m| m.zone == format!("zone-{}", m.node.0)));
-            assert!(seen.iter().all(|m| m.link.port() == 1));
+            assert!(seen.iter().all(|m| m.link_address.port() == 1));
         }
         assert_eq!(net.refused, 0);
     }

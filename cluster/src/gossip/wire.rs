@@ -25,7 +25,7 @@ const CONFIG: Bounded = bincode::config::standard().with_limit();
 pub(super) enum WireError {
     /// The value does not fit into the rest of the packet.
     #[error("the packet is full")]
-    Room,
+    BufferFull,
     #[error("cannot be decoded")]
     Content,
 }
@@ -38,7 +38,7 @@ pub(super) enum Content {
     /// Identity exchange with an unknown or silent address.
     Hello {
         /// The sender.
-        me: Identity,
+        sender: Identity,
         /// Requests a hello in response.
         answer: bool,
     },
@@ -110,11 +110,11 @@ impl foca::Codec<Identity> for Wire {
         header: &Header<Identity>,
         buf: impl BufMut,
     ) -> Result<(), WireError> {
-        put(&HeaderRow::from(header.clone()), buf)
+        write_row(&HeaderRow::from(header.clone()), buf)
     }
 
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Identity>, WireError> {
-        let row: HeaderRow = take(buf)?;
+        let row: HeaderRow = read_row(buf)?;
         check(&row.src)?;
         check(&row.dst)?;
         Ok(row.into())
@@ -136,11 +136,11 @@ impl foca::Codec<Identity> for Wire {
             incarnation: member.incarnation(),
             state,
         };
-        put(&row, buf)
+        write_row(&row, buf)
     }
 
     fn decode_member(&mut self, buf: impl Buf) -> Result<Member<Identity>, WireError> {
-        let row: MemberRow = take(buf)?;
+        let row: MemberRow = read_row(buf)?;
         check(&row.id)?;
         let state = match row.state {
             StateRow::Alive => State::Alive,
@@ -152,16 +152,16 @@ impl foca::Codec<Identity> for Wire {
 }
 
 /// Writes all or nothing, because foca keeps using the buffer after an overflow.
-fn put(row: &impl Serialize, mut buf: impl BufMut) -> Result<(), WireError> {
+fn write_row(row: &impl Serialize, mut buf: impl BufMut) -> Result<(), WireError> {
     let bytes = encode(row)?;
     if bytes.len() > buf.remaining_mut() {
-        return Err(WireError::Room);
+        return Err(WireError::BufferFull);
     }
     buf.put_slice(&bytes);
     Ok(())
 }
 
-fn take<T: DeserializeOwned>(mut buf: impl Buf) -> Result<T, WireError> {
+fn read_row<T: DeserializeOwned>(mut buf: impl Buf) -> Result<T, WireError> {
     let (row, consumed) = bincode::serde::decode_from_slice(buf.chunk(), CONFIG)
         .map_err(|_error| WireError::Content)?;
     buf.advance(consumed);

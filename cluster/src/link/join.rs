@@ -57,11 +57,11 @@ pub type JoinCallback =
 #[derive(Debug, ThisError)]
 pub enum JoinError {
     /// The connection failed or timed out.
-    #[error("{address} cannot be reached: {why}")]
-    Unreachable { address: String, why: String },
+    #[error("{address} cannot be reached: {reason}")]
+    Unreachable { address: String, reason: String },
     /// The server is not a node of the expected cluster. The request was not sent.
-    #[error("{address} is not a node of the cluster that issued this token: {why}")]
-    Mistrusted { address: String, why: String },
+    #[error("{address} is not a node of the cluster that issued this token: {reason}")]
+    Untrusted { address: String, reason: String },
     /// The cluster rejected the request.
     #[error("refused: {0}")]
     Refused(String),
@@ -108,7 +108,7 @@ pub(crate) async fn listen(
                 .with_single_cert(chain, key.into())
         })
         .map_err(std::io::Error::other)?;
-    let acceptor = TlsAcceptor::from(Arc::new(tls::no_tickets(config, ALPN_JOIN)));
+    let acceptor = TlsAcceptor::from(Arc::new(tls::with_alpn_and_no_tickets(config, ALPN_JOIN)));
 
     let listener = TcpListener::bind(bind).await?;
     let limits = Arc::<HandshakeLimits>::default();
@@ -142,7 +142,7 @@ pub(crate) async fn probe(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, JoinError> {
-    request_within(address, None, body, timeout).await
+    request_with_timeout(address, None, body, timeout).await
 }
 
 /// Sends a join request to `host:port`, pinning the SHA-256 of the CA certificate (DER).
@@ -152,10 +152,10 @@ pub async fn request(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, JoinError> {
-    request_within(address, Some(ca_sha256), body, timeout).await
+    request_with_timeout(address, Some(ca_sha256), body, timeout).await
 }
 
-async fn request_within(
+async fn request_with_timeout(
     address: &str,
     ca_sha256: Option<[u8; 32]>,
     body: Bytes,
@@ -165,7 +165,7 @@ async fn request_within(
     result.unwrap_or_else(|_| {
         Err(JoinError::Unreachable {
             address: address.to_owned(),
-            why: format!("no answer within {time_limit:?}"),
+            reason: format!("no answer within {time_limit:?}"),
         })
     })
 }
@@ -177,14 +177,14 @@ async fn send_request(
 ) -> Result<Bytes, JoinError> {
     let unreachable = |reason: &dyn fmt::Display| JoinError::Unreachable {
         address: address.to_owned(),
-        why: reason.to_string(),
+        reason: reason.to_string(),
     };
-    let mistrusted = |reason: &dyn fmt::Display| JoinError::Mistrusted {
+    let untrusted = |reason: &dyn fmt::Display| JoinError::Untrusted {
         address: address.to_owned(),
-        why: reason.to_string(),
+        reason: reason.to_string(),
     };
 
-    let config = pinned(ca_sha256).map_err(|error| mistrusted(&error))?;
+    let config = pinned_client_config(ca_sha256).map_err(|error| untrusted(&error))?;
     let stream = TcpStream::connect(address)
         .await
         .map_err(|error| unreachable(&error))?;
@@ -194,7 +194,7 @@ async fn send_request(
         .connect(name, stream)
         .await;
     let mut stream = connected.map_err(|error| match error.get_ref() {
-        Some(inner) if inner.is::<Error>() => mistrusted(&error),
+        Some(inner) if inner.is::<Error>() => untrusted(&error),
         _ => unreachable(&error),
     })?;
 
@@ -239,7 +239,7 @@ async fn write(writer: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> std::io::
     writer.flush().await
 }
 
-fn pinned(ca_sha256: Option<[u8; 32]>) -> Result<ClientConfig, Error> {
+fn pinned_client_config(ca_sha256: Option<[u8; 32]>) -> Result<ClientConfig, Error> {
     let provider = provider();
     let verifier = PinnedCaVerifier {
         ca_sha256,

@@ -168,6 +168,6 @@ impl Meters {
 }
 
 /// Counts a link that broke.
-pub(super) fn down(reason: &'static str) {
+pub(super) fn count_link_down(reason: &'static str) {
     counter!(DOWNS, "reason" => reason).increment(1);
 }

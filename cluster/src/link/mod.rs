@@ -153,7 +153,7 @@ fn check_body_size(limits: &Limits, to: NodeId, body: &Bytes) -> Result<(), Peer
     }
     Err(PeerError::Refused {
         node: to,
-        why: format!(
+        reason: format!(
             "a message of {} bytes exceeds the limit of the cluster link ({})",
             body.len(),
             limits.body_bytes_max

@@ -50,7 +50,7 @@ impl TestNetwork for InMemory {
     type Node = super::memory::MemoryTransport;
 
     async fn new(limits: Limits, timing: Timing) -> Self {
-        Self(MemoryNet::with(limits, timing))
+        Self(MemoryNet::with_config(limits, timing))
     }
 
     async fn node(&mut self, node: NodeId, boot: Boot) -> Arc<Self::Node> {
@@ -178,7 +178,7 @@ pub(super) async fn wait_for_peer(
     find(&result.unwrap()).unwrap()
 }
 
-pub(super) async fn wait_for_reach(
+pub(super) async fn wait_for_reachability(
     node: &impl Transport,
     peer: NodeId,
     reachability: Reachability,
@@ -200,7 +200,7 @@ async fn send_request(
 }
 
 /// Starts two connected nodes. The second records the messages of every service.
-pub(super) async fn pair<W: TestNetwork>(
+pub(super) async fn connected_pair<W: TestNetwork>(
     limits: Limits,
     recorder: &Arc<Recorder>,
 ) -> (W, Arc<W::Node>, Arc<W::Node>) {
@@ -211,14 +211,14 @@ pub(super) async fn pair<W: TestNetwork>(
         b.serve(service, Arc::new(RecordingHandler(Arc::clone(recorder))));
     }
 
-    wait_for_reach(&*a, B, Reachability::Connected).await;
-    wait_for_reach(&*b, A, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*b, A, Reachability::Connected).await;
     (network, a, b)
 }
 
 async fn messages_of_one_service_arrive_in_order<W: TestNetwork>() {
     let recorder = Recorder::new(true);
-    let (_network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let (_network, a, _b) = connected_pair::<W>(Limits::default(), &recorder).await;
 
     for service in Service::ALL {
         let sent: Vec<Bytes> = (0..500).map(|i| text(&format!("{service} {i}"))).collect();
@@ -240,7 +240,7 @@ async fn messages_of_one_service_arrive_in_order<W: TestNetwork>() {
 }
 
 async fn responses_may_arrive_out_of_order<W: TestNetwork>() {
-    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(false)).await;
+    let (_network, a, _b) = connected_pair::<W>(Limits::default(), &Recorder::new(false)).await;
     let blocked = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
     assert!(matches!(
         send_request(&*a, B, Service::Fleet, "!no").await,
@@ -250,26 +250,20 @@ async fn responses_may_arrive_out_of_order<W: TestNetwork>() {
 }
 
 async fn a_refusal_brings_the_handlers_words<W: TestNetwork>() {
-    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (_network, a, _b) = connected_pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let result = send_request(&*a, B, Service::Broker, "!not on a Sunday").await;
     let reason = "not on a Sunday".to_owned();
-    assert_eq!(
-        result,
-        Err(PeerError::Refused {
-            node: B,
-            why: reason
-        })
-    );
+    assert_eq!(result, Err(PeerError::Refused { node: B, reason }));
 }
 
 async fn a_service_without_a_handler_rejects_requests<W: TestNetwork>() {
-    let (_network, _a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (_network, _a, b) = connected_pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let result = send_request(&*b, A, Service::Fleet, "hello").await;
     assert!(matches!(result, Err(PeerError::Refused { node: A, .. })));
 }
 
 async fn a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive<W: TestNetwork>() {
-    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (_network, a, _b) = connected_pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let outcome = send_request(&*a, B, Service::Fleet, "panic").await;
     assert_eq!(outcome, Err(PeerError::Unknown(B)));
     assert_eq!(
@@ -280,7 +274,7 @@ async fn a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive<W: 
 
 async fn a_deadline_that_passes_leaves_the_outcome_unknown<W: TestNetwork>() {
     let recorder = Recorder::new(false);
-    let (_network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let (_network, a, _b) = connected_pair::<W>(Limits::default(), &recorder).await;
     let timeout = Duration::from_millis(100);
     let response = a.request(B, Service::Fleet, text("late"), timeout);
     assert_eq!(response.await, Err(PeerError::Unknown(B)));
@@ -289,11 +283,11 @@ async fn a_deadline_that_passes_leaves_the_outcome_unknown<W: TestNetwork>() {
 
 async fn sending_to_a_disconnected_peer_fails<W: TestNetwork>() {
     let recorder = Recorder::new(true);
-    let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let (mut network, a, _b) = connected_pair::<W>(Limits::default(), &recorder).await;
     let to_unknown = send_request(&*a, NodeId(77), Service::Fleet, "hello").await;
     assert_eq!(to_unknown, Err(PeerError::NotConnected(NodeId(77))));
     network.stop(B).await;
-    wait_for_reach(&*a, B, Reachability::Gone).await;
+    wait_for_reachability(&*a, B, Reachability::Gone).await;
     let to_stopped = send_request(&*a, B, Service::Fleet, "hello").await;
     assert_eq!(to_stopped, Err(PeerError::NotConnected(B)));
     let notification = a.notify(B, Service::Fleet, text("hello"));
@@ -307,7 +301,7 @@ async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: TestNetwork>
         ..Limits::default()
     };
     let recorder = Recorder::new(false);
-    let (_network, a, _b) = pair::<W>(limits, &recorder).await;
+    let (_network, a, _b) = connected_pair::<W>(limits, &recorder).await;
 
     let mut waiting = Vec::new();
     let mut busy = 0;
@@ -344,7 +338,7 @@ async fn waiting_bytes_are_bounded<W: TestNetwork>() {
         requests_max: 1,
         ..Limits::default()
     };
-    let (_network, a, _b) = pair::<W>(limits, &Recorder::new(false)).await;
+    let (_network, a, _b) = connected_pair::<W>(limits, &Recorder::new(false)).await;
 
     let body = Bytes::from(vec![7; 400 << 10]);
     let mut pending = Vec::new();
@@ -362,7 +356,7 @@ async fn waiting_bytes_are_bounded<W: TestNetwork>() {
 
 async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: TestNetwork>() {
     let recorder = Recorder::new(true);
-    let (_network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let (_network, a, _b) = connected_pair::<W>(Limits::default(), &recorder).await;
 
     let body = Bytes::from(vec![0; Limits::default().body_bytes_max + 1]);
     let result = a
@@ -381,13 +375,13 @@ async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: TestNetwork>() {
 
 async fn crash_leaves_in_flight_requests_unknown_and_peer_gone<W: TestNetwork>() {
     let recorder = Recorder::new(false);
-    let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let (mut network, a, _b) = connected_pair::<W>(Limits::default(), &recorder).await;
     let response = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
     recorder.wait_for_entries(1).await;
 
     network.stop(B).await;
     assert_eq!(response.await, Err(PeerError::Unknown(B)));
-    let peer = wait_for_reach(&*a, B, Reachability::Gone).await;
+    let peer = wait_for_reachability(&*a, B, Reachability::Gone).await;
     assert_eq!(
         peer.boot,
         Some(Boot(1)),
@@ -396,7 +390,7 @@ async fn crash_leaves_in_flight_requests_unknown_and_peer_gone<W: TestNetwork>()
 }
 
 async fn a_restarted_peer_is_seen_with_its_new_boot<W: TestNetwork>() {
-    let (mut network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (mut network, a, _b) = connected_pair::<W>(Limits::default(), &Recorder::new(true)).await;
     network.stop(B).await;
     wait_for_peer(&*a, B, |peer| peer.reachability != Reachability::Connected).await;
 
@@ -407,21 +401,23 @@ async fn a_restarted_peer_is_seen_with_its_new_boot<W: TestNetwork>() {
         Arc::new(RecordingHandler(Arc::clone(&recorder))),
     );
 
-    let peer = wait_for_reach(&*a, B, Reachability::Connected).await;
+    let peer = wait_for_reachability(&*a, B, Reachability::Connected).await;
     assert_eq!(peer.boot, Some(Boot(2)));
     assert_eq!(
         send_request(&*a, B, Service::Fleet, "again").await.unwrap(),
         "again"
     );
     assert_eq!(
-        wait_for_reach(&*b, A, Reachability::Connected).await.boot,
+        wait_for_reachability(&*b, A, Reachability::Connected)
+            .await
+            .boot,
         Some(Boot(1))
     );
 }
 
 async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
     let recorder = Recorder::new(true);
-    let (mut network, a, b) = pair::<W>(Limits::default(), &recorder).await;
+    let (mut network, a, b) = connected_pair::<W>(Limits::default(), &recorder).await;
 
     network.cut(A, B);
     let lost = a.request(B, Service::Fleet, text("lost"), TEST_TIMEOUT);
@@ -430,14 +426,14 @@ async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
             peer.reachability != Reachability::Connected
         })
         .await;
-        wait_for_reach(&**node, peer, Reachability::Gone).await;
+        wait_for_reachability(&**node, peer, Reachability::Gone).await;
     }
     assert_eq!(lost.await, Err(PeerError::Unknown(B)));
     assert!(recorder.entries.lock().is_empty());
 
     network.heal();
     for (node, peer) in [(&a, B), (&b, A)] {
-        let peer = wait_for_reach(&**node, peer, Reachability::Connected).await;
+        let peer = wait_for_reachability(&**node, peer, Reachability::Connected).await;
         assert_eq!(peer.boot, Some(Boot(1)));
     }
     assert_eq!(
@@ -448,7 +444,7 @@ async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
 
 async fn a_short_stall_loses_nothing<W: TestNetwork>() {
     let recorder = Recorder::new(true);
-    let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let (mut network, a, _b) = connected_pair::<W>(Limits::default(), &recorder).await;
     network.cut(B, A);
     let response = a.request(B, Service::Fleet, text("slow"), TEST_TIMEOUT);
     recorder.wait_for_entries(1).await;
@@ -459,11 +455,11 @@ async fn a_short_stall_loses_nothing<W: TestNetwork>() {
 }
 
 async fn a_partition_between_two_leaves_the_third_alone<W: TestNetwork>() {
-    let (mut network, a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (mut network, a, b) = connected_pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let c = network.node(C, Boot(5)).await;
     for node in [&a, &b] {
         assert_eq!(
-            wait_for_reach(&**node, C, Reachability::Connected)
+            wait_for_reachability(&**node, C, Reachability::Connected)
                 .await
                 .boot,
             Some(Boot(5))
@@ -472,7 +468,7 @@ async fn a_partition_between_two_leaves_the_third_alone<W: TestNetwork>() {
 
     network.cut(A, B);
     network.cut(B, A);
-    wait_for_reach(&*a, B, Reachability::Gone).await;
+    wait_for_reachability(&*a, B, Reachability::Gone).await;
 
     let actual: BTreeMap<NodeId, Reachability> = c
         .peers()
@@ -485,7 +481,7 @@ async fn a_partition_between_two_leaves_the_third_alone<W: TestNetwork>() {
 }
 
 async fn large_bodies_do_not_delay_raft<W: TestNetwork>() {
-    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (_network, a, _b) = connected_pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let body = Bytes::from(vec![1; 8 << 20]);
     let bulk: Vec<_> = (0..3)
         .map(|_| a.request(B, Service::Bulk, body.clone(), TEST_TIMEOUT * 6))

@@ -97,8 +97,8 @@ pub enum NodeCertificateError {
     #[error("the certificate does not name exactly one node of cluster {0}")]
     Name(String),
     /// The certificate belongs to another node.
-    #[error("the certificate is for node {found}, not for node {wanted}")]
-    Other { found: NodeId, wanted: NodeId },
+    #[error("the certificate is for node {found}, not for node {expected}")]
+    Other { found: NodeId, expected: NodeId },
 }
 
 /// Client and server TLS configurations.
@@ -123,7 +123,7 @@ impl TlsConfigs {
         if certified_id != node_id {
             return Err(NodeCertificateError::Other {
                 found: certified_id,
-                wanted: node_id,
+                expected: node_id,
             }
             .into());
         }
@@ -160,7 +160,7 @@ impl TlsConfigs {
         Ok(Self {
             client: Arc::new(client),
             discovery: Arc::new(discovery),
-            server: Arc::new(no_tickets(server, ALPN_LINK)),
+            server: Arc::new(with_alpn_and_no_tickets(server, ALPN_LINK)),
             join: Arc::new(join_server_config(provider, credentials)?),
         })
     }
@@ -182,10 +182,10 @@ fn join_server_config(
         .with_protocol_versions(&[&TLS13])?
         .with_no_client_auth()
         .with_single_cert(chain, credentials.key.clone_key())?;
-    Ok(no_tickets(config, ALPN_JOIN))
+    Ok(with_alpn_and_no_tickets(config, ALPN_JOIN))
 }
 
-pub(super) fn no_tickets(mut config: ServerConfig, protocol: &[u8]) -> ServerConfig {
+pub(super) fn with_alpn_and_no_tickets(mut config: ServerConfig, protocol: &[u8]) -> ServerConfig {
     config.alpn_protocols = vec![protocol.to_vec()];
     config.send_tls13_tickets = 0;
     config

@@ -94,7 +94,7 @@ pub(super) fn issue(
 
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(&format!("umbel node {node}"));
-    params.subject_alt_names = names(cluster, node)
+    params.subject_alt_names = dns_names(cluster, node)
         .into_iter()
         .map(|name| Ok(SanType::DnsName(name.try_into()?)))
         .collect::<Result<_, rcgen::Error>>()?;
@@ -130,7 +130,7 @@ pub(super) fn renewal_due(certificate: &[u8]) -> Result<Timestamp, CertificateEr
 }
 
 /// The DNS names that the link verifies: node identity and node role.
-fn names(cluster: ClusterId, node: NodeId) -> [String; 2] {
+fn dns_names(cluster: ClusterId, node: NodeId) -> [String; 2] {
     [
         format!("node-{node}.{cluster}.umbel.internal"),
         format!("role-node.{cluster}.umbel.internal"),

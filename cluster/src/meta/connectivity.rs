@@ -77,7 +77,7 @@ impl Meta {
     }
 
     /// Replaces the links that gossip suspects.
-    pub fn suspect_links(&self, links: BTreeSet<Link>) {
+    pub fn set_suspect_links(&self, links: BTreeSet<Link>) {
         *self.inner.links.hints.lock() = links;
     }
 }
@@ -118,10 +118,12 @@ async fn run(inner: Arc<Inner>) {
         check
             .silent
             .retain(|node| !inner.transport.has_stopped(*node));
-        check.served.extend(map.shards.keys().filter(|shard| {
-            let owner = inner.nodes.owner(**shard);
-            owner.is_some_and(|owner| !own_report.unreachable.contains(&owner.node))
-        }));
+        check
+            .reachable_groups
+            .extend(map.shards.keys().filter(|shard| {
+                let owner = inner.nodes.owner(**shard);
+                owner.is_some_and(|owner| !own_report.unreachable.contains(&owner.node))
+            }));
         check.reports.insert(inner.node_id, own_report);
 
         publish(&inner.links, tracker.record(inner.node_id, &map, &check));

@@ -20,7 +20,9 @@ use tokio::{
 use umbel_core::{
     cluster::{ClusterMap, Command},
     ids::{NodeId, ShardId, Term},
-    placement::{Limits, Observed, ObservedGroup, ObservedNode, Step, moving, next_steps, target},
+    placement::{
+        Limits, Observed, ObservedGroup, ObservedNode, Step, moving_shard_count, next_steps, target,
+    },
 };
 use umbel_storage::nodes::Reachability;
 
@@ -65,15 +67,15 @@ struct GroupShape {
 }
 
 impl StabilityTracker {
-    fn node(&mut self, node: NodeId, up: bool, now: Instant) -> Duration {
-        let entry = self.nodes.entry(node).or_insert((up, now));
-        if entry.0 != up {
-            *entry = (up, now);
+    fn node_stable_for(&mut self, node: NodeId, is_up: bool, now: Instant) -> Duration {
+        let entry = self.nodes.entry(node).or_insert((is_up, now));
+        if entry.0 != is_up {
+            *entry = (is_up, now);
         }
         now.duration_since(entry.1)
     }
 
-    fn group(&mut self, shard: ShardId, shape: GroupShape, now: Instant) -> Duration {
+    fn group_stable_for(&mut self, shard: ShardId, shape: GroupShape, now: Instant) -> Duration {
         let entry = self
             .groups
             .entry(shard)
@@ -98,7 +100,7 @@ pub(super) async fn drive(inner: Arc<Inner>) {
         orders.reap();
         let Some(term) = inner.groups.term(ShardId::META) else {
             tracker = StabilityTracker::default();
-            record(0, 0, 0);
+            update_gauges(0, 0, 0);
             continue;
         };
 
@@ -114,13 +116,17 @@ pub(super) async fn drive(inner: Arc<Inner>) {
             moving_max: inner.config.moving_max,
             ..Limits::default()
         };
-        let down = observed.down(&map);
-        let lost = observed.lost(&map);
+        let down = observed.down_nodes(&map);
+        let lost = observed.lost_nodes(&map);
         let targets = target(&map, &down, &lost);
         let steps = next_steps(&map, &targets, &observed, &limits);
 
         let up = observed.nodes.values().filter(|node| node.up).count();
-        record(moving(&map, &observed), up, observed.nodes.len() - up);
+        update_gauges(
+            moving_shard_count(&map, &observed),
+            up,
+            observed.nodes.len() - up,
+        );
         let pause = next_interval(&previous, &steps, up);
         ticks.reset_at(umbel_storage::polling::deadline(pause));
         previous.clone_from(&steps);
@@ -129,7 +135,7 @@ pub(super) async fn drive(inner: Arc<Inner>) {
             execute_step(&inner, &map, term, &mut orders, step).await;
         }
         if map.has_retired_key((inner.config.clock)()) {
-            decide(&inner, Command::ForgetGossipKeys).await;
+            submit_command(&inner, Command::ForgetGossipKeys).await;
         }
     }
 }
@@ -211,7 +217,7 @@ async fn send_order(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence
     let outcome = match response {
         Ok(MetaResponse::Done) => {
             if let Some(command) = confirmation {
-                decide(inner, command).await;
+                submit_command(inner, command).await;
             }
             "done"
         },
@@ -254,9 +260,9 @@ async fn execute_step(
                 learners,
                 epoch,
             };
-            decide(inner, command).await;
+            submit_command(inner, command).await;
         },
-        Step::Drained { node } => decide(inner, Command::Drained { node }).await,
+        Step::Drained { node } => submit_command(inner, Command::Drained { node }).await,
         Step::Host { node, shard } => {
             orders.dispatch(inner, node, shard, fence(&shard), Order::Host);
         },
@@ -282,7 +288,7 @@ async fn execute_step(
     }
 }
 
-async fn decide(inner: &Arc<Inner>, command: Command) {
+async fn submit_command(inner: &Arc<Inner>, command: Command) {
     // A row that changed meanwhile is handled in the next round.
     if let Err(error) = inner.submit(command).await {
         tracing::debug!(%error, "cannot commit a placement step");
@@ -339,7 +345,7 @@ pub(super) async fn observe(
         let report = reports.get(&node);
         let observation = ObservedNode {
             up: is_up,
-            unchanged_for: tracker.node(node, is_up, now),
+            unchanged_for: tracker.node_stable_for(node, is_up, now),
             hosted: report.map(|report| report.hosted.clone()),
             is_unhealthy: unhealthy.contains(&node),
         };
@@ -358,7 +364,7 @@ pub(super) async fn observe(
             learners: leader_report.learners.clone(),
             joint: leader_report.joint,
             caught_up: leader_report.caught_up.clone(),
-            stable_for: tracker.group(shard, shape, now),
+            stable_for: tracker.group_stable_for(shard, shape, now),
         };
         observed.groups.insert(shard, observation);
     }
@@ -370,7 +376,7 @@ pub(super) async fn observe(
 fn leaders(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<ShardId, (NodeId, &LeaderReport)> {
     let mut leaders: BTreeMap<ShardId, (NodeId, &LeaderReport)> = BTreeMap::new();
     for (node, report) in reports {
-        for leader_report in &report.led {
+        for leader_report in &report.leader_reports {
             let newest = leaders
                 .entry(leader_report.shard)
                 .or_insert((*node, leader_report));
@@ -390,7 +396,8 @@ fn unhealthy_nodes(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeSet<NodeId> {
         let mut others: Vec<u64> = others.map(|(_, other)| other.sync_ms).collect();
         others.sort_unstable();
         let median = others.get(others.len() / 2).copied().unwrap_or_default();
-        report.full || (report.slow && report.sync_ms >= median.saturating_mul(SLOW_DISK_FACTOR))
+        report.is_disk_full
+            || (report.is_disk_slow && report.sync_ms >= median.saturating_mul(SLOW_DISK_FACTOR))
     };
     let unhealthy = reports
         .iter()
@@ -399,15 +406,15 @@ fn unhealthy_nodes(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeSet<NodeId> {
 }
 
 /// Sets the placement gauges. Non-leaders report 0, so the maximum over all nodes is correct.
-fn record(moving: usize, up: usize, down: usize) {
+fn update_gauges(moving_shards: usize, nodes_up: usize, nodes_down: usize) {
     #[expect(
         clippy::cast_precision_loss,
         reason = "counts of nodes and shards are small"
     )]
     let number = |count: usize| count as f64;
-    gauge!(MOVING).set(number(moving));
-    gauge!(NODES, "state" => "up").set(number(up));
-    gauge!(NODES, "state" => "down").set(number(down));
+    gauge!(MOVING).set(number(moving_shards));
+    gauge!(NODES, "state" => "up").set(number(nodes_up));
+    gauge!(NODES, "state" => "down").set(number(nodes_down));
 }
 
 impl Order {
@@ -441,11 +448,11 @@ impl Inner {
 
         let health = self.groups.health();
         NodeReport {
-            led: leader_reports.collect(),
+            leader_reports: leader_reports.collect(),
             hosted,
-            full: health.full,
+            is_disk_full: health.is_disk_full,
             sync_ms: u64::try_from(health.sync_stats.average.as_millis()).unwrap_or(u64::MAX),
-            slow: health.sync_stats.is_slow,
+            is_disk_slow: health.sync_stats.is_slow,
         }
     }
 
@@ -521,7 +528,7 @@ mod tests {
     #[test]
     fn the_leader_with_the_higher_term_wins() {
         let holding = |led: Vec<LeaderReport>| NodeReport {
-            led,
+            leader_reports: led,
             ..NodeReport::default()
         };
         let held = BTreeMap::from([
@@ -537,7 +544,7 @@ mod tests {
     fn f17_a_node_with_a_full_or_much_slower_disk_is_unfit() {
         let disk = |slow, sync_ms| NodeReport {
             sync_ms,
-            slow,
+            is_disk_slow: slow,
             ..NodeReport::default()
         };
         let among = |disks: [NodeReport; 3]| {
@@ -563,7 +570,7 @@ mod tests {
             nobody
         );
         let full = NodeReport {
-            full: true,
+            is_disk_full: true,
             ..NodeReport::default()
         };
         assert_eq!(among([disk(false, 5), full, disk(false, 5)]), [2]);
@@ -574,19 +581,31 @@ mod tests {
         let mut memory = StabilityTracker::default();
         let start = Instant::now();
         let later = start + Duration::from_secs(3);
-        assert_eq!(memory.node(NodeId(1), true, start), Duration::ZERO);
-        assert_eq!(memory.node(NodeId(1), true, later), Duration::from_secs(3));
-        assert_eq!(memory.node(NodeId(1), false, later), Duration::ZERO);
+        assert_eq!(
+            memory.node_stable_for(NodeId(1), true, start),
+            Duration::ZERO
+        );
+        assert_eq!(
+            memory.node_stable_for(NodeId(1), true, later),
+            Duration::from_secs(3)
+        );
+        assert_eq!(
+            memory.node_stable_for(NodeId(1), false, later),
+            Duration::ZERO
+        );
         let shape = |leader| GroupShape {
             leader: NodeId(leader),
             voters: BTreeSet::new(),
             learners: BTreeSet::new(),
         };
-        memory.group(ShardId(1), shape(1), start);
+        memory.group_stable_for(ShardId(1), shape(1), start);
         assert_eq!(
-            memory.group(ShardId(1), shape(1), later),
+            memory.group_stable_for(ShardId(1), shape(1), later),
             Duration::from_secs(3)
         );
-        assert_eq!(memory.group(ShardId(1), shape(2), later), Duration::ZERO);
+        assert_eq!(
+            memory.group_stable_for(ShardId(1), shape(2), later),
+            Duration::ZERO
+        );
     }
 }

@@ -57,8 +57,10 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The revisions that a node has applied. Part of the wire format.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Progress {
-    catalog: u64,
-    revocations: u64,
+    #[serde(rename = "catalog")]
+    catalog_revision: u64,
+    #[serde(rename = "revocations")]
+    revocation_revision: u64,
     leads_meta: bool,
     leads_shard: bool,
 }
@@ -77,8 +79,8 @@ impl Progress {
         let revocations = *revocations.watch().borrow();
         let is_leader_of = |shard: &ShardId| inner.groups.term(*shard).is_some();
         Self {
-            catalog,
-            revocations,
+            catalog_revision: catalog,
+            revocation_revision: revocations,
             leads_meta: term.is_some() && inner.groups.term(ShardId::META) == term,
             leads_shard: inner.groups.hosted().iter().any(is_leader_of),
         }
@@ -86,8 +88,8 @@ impl Progress {
 
     fn merge(self, other: Self) -> Self {
         Self {
-            catalog: self.catalog.max(other.catalog),
-            revocations: self.revocations.max(other.revocations),
+            catalog_revision: self.catalog_revision.max(other.catalog_revision),
+            revocation_revision: self.revocation_revision.max(other.revocation_revision),
             leads_meta: self.leads_meta || other.leads_meta,
             leads_shard: self.leads_shard || other.leads_shard,
         }
@@ -132,8 +134,8 @@ impl Freshness {
             is_needed: true,
             ..Self::default()
         });
-        freshness.include(Source::Catalog, meta.catalog().watch());
-        freshness.include(Source::Revocations, meta.revocations().watch());
+        freshness.track_revision(Source::Catalog, meta.catalog().watch());
+        freshness.track_revision(Source::Revocations, meta.revocations().watch());
 
         let inner = Arc::downgrade(&meta.inner);
         control.register(Kind::Freshness, Arc::new(Responder(Weak::clone(&inner))));
@@ -145,14 +147,14 @@ impl Freshness {
     }
 
     /// Makes renewals wait until a cache has adopted the revision that the cluster reported.
-    pub fn include(&self, source: Source, revision_rx: watch::Receiver<u64>) {
+    pub fn track_revision(&self, source: Source, revision_rx: watch::Receiver<u64>) {
         self.caches.lock().push((source, revision_rx));
     }
 
-    /// Like [`Self::include`]. The cache sends each revision after it has adopted it.
-    pub fn cache(&self, source: Source) -> watch::Sender<u64> {
+    /// Like [`Self::track_revision`]. The cache sends each revision after it has adopted it.
+    pub fn register_cache(&self, source: Source) -> watch::Sender<u64> {
         let (sender, revision_rx) = watch::channel(0);
-        self.include(source, revision_rx);
+        self.track_revision(source, revision_rx);
         sender
     }
 
@@ -188,7 +190,7 @@ impl Freshness {
         loop {
             let next_renewal = Instant::now() + RENEW_INTERVAL;
             let requested_at = BootInstant::now();
-            let progress = survey(&inner).await.filter(|progress| {
+            let progress = gather_progress(&inner).await.filter(|progress| {
                 progress.leads_meta
                     || progress.leads_shard && requested_at.since(leader_seen_at) < leaderless_max
             });
@@ -198,7 +200,9 @@ impl Freshness {
                 if progress.leads_meta {
                     leader_seen_at = requested_at;
                 }
-                is_renewed = timeout(LONG_TIMEOUT, self.adopted(progress)).await.is_ok();
+                is_renewed = timeout(LONG_TIMEOUT, self.wait_for_caches(progress))
+                    .await
+                    .is_ok();
             }
             if is_renewed {
                 *self.lease_end.write() = requested_at.plus(LEASE);
@@ -206,24 +210,26 @@ impl Freshness {
                 self.renewed.notify_waiters();
             }
 
-            self.report(!is_renewed && !self.is_current() && self.deadline() <= Instant::now());
+            self.report_staleness(
+                !is_renewed && !self.is_current() && self.deadline() <= Instant::now(),
+            );
             sleep_until(next_renewal).await;
         }
     }
 
-    async fn adopted(&self, progress: Progress) {
+    async fn wait_for_caches(&self, progress: Progress) {
         let caches = self.caches.lock().clone();
         for (source, mut cache) in caches {
             let required = match source {
-                Source::Catalog => progress.catalog,
-                Source::Revocations => progress.revocations,
+                Source::Catalog => progress.catalog_revision,
+                Source::Revocations => progress.revocation_revision,
             };
             // An error means that the cache is gone, because the node is stopping.
             drop(cache.wait_for(|revision| *revision >= required).await);
         }
     }
 
-    fn report(&self, is_stale: bool) {
+    fn report_staleness(&self, is_stale: bool) {
         metrics::gauge!(CATALOG_STALE).set(f64::from(u8::from(is_stale)));
         match (self.is_failing.swap(is_stale, Ordering::Relaxed), is_stale) {
             (false, true) => tracing::warn!(
@@ -236,7 +242,7 @@ impl Freshness {
 }
 
 /// The progress of the meta leader, or else of all reachable nodes together. `None` before this node knows the cluster.
-async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
+async fn gather_progress(inner: &Arc<Inner>) -> Option<Progress> {
     let map = inner.map_cache.map();
     let mut merged = Progress::local(inner);
     if map.nodes.is_empty() {

@@ -70,7 +70,7 @@ pub struct ClusterIdentity {
     pub active_key_id: u32,
     /// The last known peer addresses, used at startup.
     pub peers: Vec<(NodeId, SocketAddr)>,
-    /// Bootstrap data. [`ClusterIdentity::renew`] clears it once the cluster exists.
+    /// Bootstrap data. [`ClusterIdentity::update_from_map`] clears it once the cluster exists.
     pub bootstrap: Option<BootstrapData>,
 }
 
@@ -142,11 +142,11 @@ impl ClusterIdentity {
             path: path.clone(),
             detail: error.to_string(),
         })?;
-        replace(&path, &text).map_err(|source| IdentityError::File { path, source })
+        write_atomically(&path, &text).map_err(|source| IdentityError::File { path, source })
     }
 
     /// Deletes an identity whose cluster was never initialized.
-    pub fn withdraw(&self, data_dir: &Path) -> Result<(), IdentityError> {
+    pub fn undo_init(&self, data_dir: &Path) -> Result<(), IdentityError> {
         if self.bootstrap.is_none() {
             return Err(IdentityError::exists(data_dir));
         }
@@ -161,7 +161,7 @@ impl ClusterIdentity {
         Some(Init {
             cluster: self.cluster,
             shards: self.shards,
-            authority: ClusterCa {
+            ca: ClusterCa {
                 certificate: self.ca_certificate.clone(),
                 key: bootstrap.ca_key.clone(),
             },
@@ -175,7 +175,7 @@ impl ClusterIdentity {
     /// Copies the gossip keys and peers from the map. Also clears the bootstrap data, so that a
     /// first node that lost its disk cannot initialize the cluster twice. Returns `true` if the
     /// identity must be saved.
-    pub fn renew(&mut self, map: &ClusterMap, now: Timestamp) -> bool {
+    pub fn update_from_map(&mut self, map: &ClusterMap, now: Timestamp) -> bool {
         if map.identity.map(|identity| identity.cluster) != Some(self.cluster) {
             return false;
         }
@@ -246,7 +246,7 @@ pub(super) fn pending_join_key(
 
     let key = certificates::generate_key()?.secret;
     let content = [token_hash.as_slice(), key.expose()].concat();
-    replace(&path, &content).map_err(file_error)?;
+    write_atomically(&path, &content).map_err(file_error)?;
     Ok(key)
 }
 
@@ -260,7 +260,7 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(FOLDER).join(FILE)
 }
 
-fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
+fn write_atomically(path: &Path, text: &[u8]) -> io::Result<()> {
     let folder = path.parent().unwrap_or_else(|| Path::new("."));
     fs::create_dir_all(folder)?;
     // The folder may be new itself.
@@ -374,10 +374,10 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
     for key in &stored.gossip_keys {
         gossip_keys.push((key.id, Secret::new(bytes("gossip key", &key.key)?)));
     }
-    let founding = match &stored.founding {
-        Some(founding) => Some(BootstrapData {
-            ca_key: Secret::new(bytes("CA key", &founding.authority_key)?),
-            created_at: Timestamp::from_millis(founding.created_at_ms),
+    let bootstrap = match &stored.founding {
+        Some(bootstrap) => Some(BootstrapData {
+            ca_key: Secret::new(bytes("CA key", &bootstrap.authority_key)?),
+            created_at: Timestamp::from_millis(bootstrap.created_at_ms),
         }),
         None => None,
     };
@@ -393,7 +393,7 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
         gossip_keys,
         active_key_id: stored.spoken_key,
         peers: peers.map(|peer| (NodeId(peer.node), peer.link)).collect(),
-        bootstrap: founding,
+        bootstrap,
     })
 }
 

@@ -104,7 +104,8 @@ pub(super) struct JoinRequest {
     /// The token's secret.
     pub(super) secret: [u8; 32],
     /// The node's public key (DER).
-    pub(super) public: Vec<u8>,
+    #[serde(rename = "public")]
+    pub(super) public_key: Vec<u8>,
     pub(super) profile: Profile,
 }
 
@@ -114,10 +115,12 @@ pub(super) struct JoinGrant {
     pub(super) node: NodeId,
     pub(super) cluster: ClusterId,
     pub(super) shards: u16,
-    pub(super) authority: Vec<u8>,
+    #[serde(rename = "authority")]
+    pub(super) ca_certificate: Vec<u8>,
     pub(super) certificate: Vec<u8>,
     pub(super) gossip_keys: Vec<(u32, Secret)>,
-    pub(super) spoken_key: u32,
+    #[serde(rename = "spoken_key")]
+    pub(super) active_key_id: u32,
     pub(super) peers: Vec<(NodeId, SocketAddr)>,
 }
 
@@ -159,7 +162,7 @@ where
     let key = super::identity::pending_join_key(data_dir, &token.hash())?;
     let request = JoinRequest {
         secret: token.secret,
-        public: certificates::derive_public_key(&key)?,
+        public_key: certificates::derive_public_key(&key)?,
         profile,
     };
     let body = wire::encode(&request);
@@ -184,7 +187,7 @@ where
 
 fn verify_grant(token: &JoinToken, response: &[u8]) -> Result<JoinGrant, String> {
     let grant: JoinGrant = wire::decode(response).map_err(|error| error.to_string())?;
-    if grant.cluster != token.cluster || sha256(&grant.authority) != token.ca_hash {
+    if grant.cluster != token.cluster || sha256(&grant.ca_certificate) != token.ca_hash {
         return Err("the response comes from a different cluster than the token".to_owned());
     }
     Ok(grant)
@@ -200,11 +203,11 @@ pub(super) fn save_identity(
         cluster: grant.cluster,
         node: grant.node,
         shards: grant.shards,
-        ca_certificate: grant.authority,
+        ca_certificate: grant.ca_certificate,
         certificate: grant.certificate,
         key,
         gossip_keys: grant.gossip_keys,
-        active_key_id: grant.spoken_key,
+        active_key_id: grant.active_key_id,
         peers: grant.peers,
         bootstrap: None,
     };
@@ -234,10 +237,10 @@ pub(super) fn grant(
         node,
         cluster: identity.cluster,
         shards: identity.shards,
-        authority: ca.certificate.clone(),
+        ca_certificate: ca.certificate.clone(),
         certificate,
         gossip_keys: keys.map(|(id, key)| (*id, key.key.clone())).collect(),
-        spoken_key: map.active_gossip_key(now).unwrap_or_default(),
+        active_key_id: map.active_gossip_key(now).unwrap_or_default(),
         peers: others
             .map(|(id, node)| (id, node.profile.addresses.link))
             .collect(),

@@ -82,10 +82,10 @@ impl Inner {
         let request: JoinRequest = wire::decode(body).map_err(|error| error.to_string())?;
         let command = Command::Admit {
             token: sha256(&request.secret),
-            key: sha256(&request.public),
+            key: sha256(&request.public_key),
             profile: request.profile,
         };
-        self.admit_with(command, from, &request.public).await
+        self.admit_with(command, from, &request.public_key).await
     }
 
     /// Submits a command that admits a node, and returns the encoded grant for its public key.

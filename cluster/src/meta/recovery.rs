@@ -39,7 +39,7 @@ pub enum RefoundError {
 
 /// Atomically replaces the lost cluster's map with a new one. Returns the new identity, which must
 /// be saved before the node starts, and the other former members.
-pub async fn refound(
+pub async fn recreate_cluster(
     ledger: &dyn Ledger,
     old_identity: &ClusterIdentity,
     now: Timestamp,
@@ -88,7 +88,7 @@ pub async fn refound(
 
 /// Returns whether the server at `address` has no certificate of this cluster, like an empty node
 /// that waits to join. A server that does not respond may be a paused member.
-pub async fn is_foreign(
+pub async fn is_in_other_cluster(
     identity: &ClusterIdentity,
     address: SocketAddr,
     timeout: Duration,
@@ -100,7 +100,7 @@ pub async fn is_foreign(
         timeout,
     )
     .await;
-    matches!(response, Err(JoinError::Mistrusted { .. }))
+    matches!(response, Err(JoinError::Untrusted { .. }))
 }
 
 /// Advances the catalog revision by `count`. Restored data lacks the latest revisions, whose

@@ -131,20 +131,20 @@ fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
         kind::REPLICAS => Row::Replicas(decode(kind, value)?),
         kind::REPAIRS => Row::Repairs(decode(kind, value)?),
         kind::NODE => {
-            let id = NodeId(u64::from_be_bytes(fixed(kind, name)?));
+            let id = NodeId(u64::from_be_bytes(fixed_size_key(kind, name)?));
             Row::Node(id, decode(kind, value)?)
         },
         kind::SHARD => {
-            let id = ShardId(u16::from_be_bytes(fixed(kind, name)?));
+            let id = ShardId(u16::from_be_bytes(fixed_size_key(kind, name)?));
             Row::Shard(id, decode(kind, value)?)
         },
-        kind::TOKEN => Row::Token(fixed(kind, name)?, Some(decode(kind, value)?)),
+        kind::TOKEN => Row::Token(fixed_size_key(kind, name)?, Some(decode(kind, value)?)),
         kind::GOSSIP_KEY => {
-            let id = u32::from_be_bytes(fixed(kind, name)?);
+            let id = u32::from_be_bytes(fixed_size_key(kind, name)?);
             Row::GossipKey(id, Some(decode(kind, value)?))
         },
         kind::REQUEST => {
-            let index = u64::from_be_bytes(fixed(kind, name)?);
+            let index = u64::from_be_bytes(fixed_size_key(kind, name)?);
             Row::Request(index, Some(decode(kind, value)?))
         },
         kind::NAME => {
@@ -152,14 +152,14 @@ fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
             Row::Name(name.to_owned(), Some(decode(kind, value)?))
         },
         kind::DEPARTURE => {
-            let id = NodeId(u64::from_be_bytes(fixed(kind, name)?));
+            let id = NodeId(u64::from_be_bytes(fixed_size_key(kind, name)?));
             Row::Departure(id, decode(kind, value)?)
         },
         other => return Err(RowError::Kind(other)),
     })
 }
 
-fn fixed<const N: usize>(kind: u8, name: &[u8]) -> Result<[u8; N], RowError> {
+fn fixed_size_key<const N: usize>(kind: u8, name: &[u8]) -> Result<[u8; N], RowError> {
     name.try_into()
         .map_err(|_wrong_length| RowError::Name(kind))
 }

@@ -161,7 +161,7 @@ impl Meta {
         });
 
         let mut tasks = JoinSet::new();
-        let follow_task = follow(Arc::clone(&inner));
+        let follow_task = refresh_on_change(Arc::clone(&inner));
         let driver_task = driver::drive(Arc::clone(&inner));
         tasks.spawn(critical("cluster_map", follow_task));
         tasks.spawn(critical(
@@ -327,7 +327,7 @@ impl Inner {
             .await?;
         messages::decode_response(&response).map_err(|error| PeerError::Refused {
             node,
-            why: error.to_string(),
+            reason: error.to_string(),
         })
     }
 
@@ -347,7 +347,7 @@ impl Inner {
     }
 }
 
-async fn follow(inner: Arc<Inner>) {
+async fn refresh_on_change(inner: Arc<Inner>) {
     loop {
         inner.refresh();
         view::changed(inner.groups.as_ref()).await;

@@ -19,7 +19,7 @@ fn proposal(name: &str, term: u64, weight: usize) -> Proposal {
     Proposal {
         term: Term(term),
         writes,
-        weight,
+        bytes: weight,
         result_tx: answer,
         proposed_at: Instant::now(),
     }

@@ -104,7 +104,7 @@ impl Followers {
 
     /// Advances the heartbeat counter. Returns `true` if openraft must send this heartbeat, which
     /// it always must while busy.
-    pub(crate) fn is_for_openraft(&self, is_busy: bool) -> bool {
+    pub(crate) fn advance_heartbeat_cycle(&self, is_busy: bool) -> bool {
         let mut inner = self.inner.lock();
         inner.heartbeats = (inner.heartbeats + 1) % OPENRAFT_HEARTBEAT_PERIOD;
         let is_due = is_busy || inner.heartbeats == 0;
@@ -115,7 +115,7 @@ impl Followers {
     }
 
     /// Returns `true` if this heartbeat also goes to learners.
-    pub(crate) fn is_for_learners(&self) -> bool {
+    pub(crate) fn is_learner_heartbeat_due(&self) -> bool {
         self.inner
             .lock()
             .heartbeats
@@ -231,10 +231,11 @@ mod tests {
     #[test]
     fn openraft_sends_heartbeats_periodically_and_while_busy() {
         let followers = Followers::new(true, 0);
-        let turns = (0..OPENRAFT_HEARTBEAT_PERIOD * 2).filter(|_| followers.is_for_openraft(false));
+        let turns =
+            (0..OPENRAFT_HEARTBEAT_PERIOD * 2).filter(|_| followers.advance_heartbeat_cycle(false));
         assert_eq!(turns.count(), 2);
         followers.record_append(2, LEADER, beat(5, 5));
-        assert!(followers.is_for_openraft(true));
+        assert!(followers.advance_heartbeat_cycle(true));
         assert!(
             !followers.try_defer(2, &notice(5, 5)),
             "openraft's heartbeat must be sent"

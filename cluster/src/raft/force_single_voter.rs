@@ -54,7 +54,11 @@ impl From<Damage> for ClaimError {
 
 /// Checks that this node has an intact replica of the cluster map, which recovery requires. Changes
 /// no more than a normal start.
-pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Result<(), String> {
+pub fn check_map_replica(
+    log: &Arc<dyn GroupLog>,
+    state: &dyn State,
+    node: NodeId,
+) -> Result<(), String> {
     let shard = ShardId::META;
     let group = GroupId(u64::from(shard.0));
     let open_store = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
@@ -84,7 +88,7 @@ pub fn missing_shards(log: &dyn GroupLog, shards: u16) -> Vec<ShardId> {
 }
 
 /// Makes this node the only voter of every local group. Safe to repeat. Requires exclusive use of
-/// the log and a successful [`find_map`].
+/// the log and a successful [`check_map_replica`].
 pub async fn force_sole_voter(
     log: &Arc<dyn GroupLog>,
     state: &dyn State,
@@ -95,7 +99,7 @@ pub async fn force_sole_voter(
     // Claim the meta group first, so that its failure changes nothing.
     for shard in std::iter::once(ShardId::META).chain((0..shards).map(ShardId)) {
         let start_error = |reason| StartError::Task(format!("shard {shard}: {reason}"));
-        match claim(log, state, node, shard).await {
+        match make_sole_voter(log, state, node, shard).await {
             Ok(ReplicaCondition::None) => report.missing.push(shard),
             Ok(ReplicaCondition::Behind) => report.lagging.push(shard),
             Ok(ReplicaCondition::Whole) => {},
@@ -124,7 +128,7 @@ enum ReplicaCondition {
     Whole,
 }
 
-async fn claim(
+async fn make_sole_voter(
     log: &Arc<dyn GroupLog>,
     state: &dyn State,
     node: NodeId,

@@ -306,13 +306,13 @@ impl Group {
         let leader = server.vote.leader_id;
         let members = server.membership_config.membership();
         let has_lease = !self.leads_on_probation(leader, members)
-            && self.lease.holds(leader, members, BootInstant::now());
+            && self.lease.is_valid(leader, members, BootInstant::now());
         (has_lease || Bug::NoLeaseCheck.is_planted()).then_some(leader)
     }
 
     /// Waits until a sole voter owns the shard or the group stops. Returns immediately if there are
     /// other voters.
-    pub(crate) async fn settled(&self) {
+    pub(crate) async fn wait_for_self_election(&self) {
         if !self.is_sole_voter {
             return;
         }

@@ -59,13 +59,13 @@ impl Lease {
         if leader < inner.leader {
             return;
         }
-        inner.begin(leader);
+        inner.advance_leader(leader);
         let last = inner.send_times.entry(node).or_default();
         *last = sent_at.max(*last);
     }
 
     /// Returns `true` if the lease of `leader` is valid at `now`.
-    pub(crate) fn holds(
+    pub(crate) fn is_valid(
         &self,
         leader: LeaderId<u64>,
         members: &Membership<u64, EmptyNode>,
@@ -79,9 +79,9 @@ impl Lease {
             return false;
         }
 
-        inner.begin(leader);
+        inner.advance_leader(leader);
         if now >= inner.expires_at {
-            let sent_at = self.quorum_sent(&inner.send_times, members, now);
+            let sent_at = self.quorum_send_time(&inner.send_times, members, now);
             if sent_at == Some(now) {
                 // This node alone is a quorum. Do not cache that, because a new voter may have a
                 // shorter timeout.
@@ -105,10 +105,10 @@ impl Lease {
         if inner.leader != leader {
             return None;
         }
-        self.quorum_sent(&inner.send_times, members, now)
+        self.quorum_send_time(&inner.send_times, members, now)
     }
 
-    fn quorum_sent(
+    fn quorum_send_time(
         &self,
         send_times: &BTreeMap<u64, BootInstant>,
         members: &Membership<u64, EmptyNode>,
@@ -163,7 +163,7 @@ impl Lease {
 }
 
 impl Inner {
-    fn begin(&mut self, leader: LeaderId<u64>) {
+    fn advance_leader(&mut self, leader: LeaderId<u64>) {
         if self.leader < leader {
             self.leader = leader;
             self.send_times.clear();
@@ -209,15 +209,15 @@ mod tests {
         let lease = Lease::new(1, LENGTH);
         let three = members(&[&[1, 2, 3]]);
         assert!(
-            !lease.holds(ME, &three, at(1000)),
+            !lease.is_valid(ME, &three, at(1000)),
             "no follower has acknowledged"
         );
         lease.record_ack(ME, 2, at(1000));
-        assert!(lease.holds(ME, &three, at(1799)));
-        assert!(!lease.holds(ME, &three, at(1800)));
+        assert!(lease.is_valid(ME, &three, at(1799)));
+        assert!(!lease.is_valid(ME, &three, at(1800)));
         lease.record_ack(ME, 3, at(1500));
-        assert!(lease.holds(ME, &three, at(2299)));
-        assert!(!lease.holds(ME, &members(&[&[1, 2, 3, 4, 5]]), at(2300)));
+        assert!(lease.is_valid(ME, &three, at(2299)));
+        assert!(!lease.is_valid(ME, &members(&[&[1, 2, 3, 4, 5]]), at(2300)));
     }
 
     #[test]
@@ -226,34 +226,34 @@ mod tests {
         let joint = members(&[&[1, 2, 3], &[4, 5, 6]]);
         lease.record_ack(ME, 2, at(1000));
         lease.record_ack(ME, 4, at(1000));
-        assert!(!lease.holds(ME, &joint, at(1001)));
+        assert!(!lease.is_valid(ME, &joint, at(1001)));
         lease.record_ack(ME, 6, at(1000));
-        assert!(lease.holds(ME, &joint, at(1001)));
+        assert!(lease.is_valid(ME, &joint, at(1001)));
     }
 
     #[test]
     fn g2_a_sole_voter_needs_acks_once_voters_are_added() {
         let lease = Lease::new(1, LENGTH);
-        assert!(lease.holds(ME, &members(&[&[1]]), at(1000)));
-        assert!(!lease.holds(ME, &members(&[&[1, 2, 3]]), at(1001)));
+        assert!(lease.is_valid(ME, &members(&[&[1]]), at(1000)));
+        assert!(!lease.is_valid(ME, &members(&[&[1, 2, 3]]), at(1001)));
     }
 
     #[test]
     fn g2_a_relinquished_or_suspended_lease_is_invalid() {
         let lease = Lease::new(1, LENGTH);
         let alone = members(&[&[1]]);
-        assert!(lease.holds(ME, &alone, at(5)), "alone is a majority");
+        assert!(lease.is_valid(ME, &alone, at(5)), "alone is a majority");
         let deciding = lease.suspend();
-        assert!(!lease.holds(ME, &alone, at(6)));
+        assert!(!lease.is_valid(ME, &alone, at(6)));
         drop(deciding);
-        assert!(lease.holds(ME, &alone, at(7)));
+        assert!(lease.is_valid(ME, &alone, at(7)));
         lease.relinquish(ME);
-        assert!(!lease.holds(ME, &alone, at(8)));
+        assert!(!lease.is_valid(ME, &alone, at(8)));
         let next = LeaderId { term: 4, ..ME };
         assert!(
-            lease.holds(next, &alone, at(9)),
+            lease.is_valid(next, &alone, at(9)),
             "a later leadership is new"
         );
-        assert!(!lease.holds(ME, &alone, at(10)), "the older one is over");
+        assert!(!lease.is_valid(ME, &alone, at(10)), "the older one is over");
     }
 }

@@ -120,7 +120,7 @@ impl LogStore {
     }
 
     /// Marks the entries up to `id` as committed, because a snapshot covers them.
-    pub(crate) fn trust_upto(&mut self, id: Id) {
+    pub(crate) fn mark_committed_up_to(&mut self, id: Id) {
         self.committed = self.committed.max(Some(id));
     }
 
@@ -189,7 +189,10 @@ impl LogStore {
     }
 
     /// Waits until a request is durable, retrying while the disk is full.
-    async fn durably(&self, write: impl Fn(&dyn GroupLog, WriteCallback)) -> Result<(), LogError> {
+    async fn write_durably(
+        &self,
+        write: impl Fn(&dyn GroupLog, WriteCallback),
+    ) -> Result<(), LogError> {
         loop {
             let (sender, receiver) = oneshot::channel();
             write(
@@ -301,7 +304,9 @@ impl RaftLogStorage<Types> for LogStore {
         let bytes = Bytes::from(types::encode_vote(vote).map_err(|error| vote_error(&error))?);
         crash::point("vote.before");
         let result = self
-            .durably(|log, on_done| log.set_meta(self.group, Meta::Vote, bytes.clone(), on_done))
+            .write_durably(|log, on_done| {
+                log.set_meta(self.group, Meta::Vote, bytes.clone(), on_done);
+            })
             .await;
         crash::point("vote.saved");
         result.map_err(|error| vote_error(&error))
@@ -351,7 +356,7 @@ impl RaftLogStorage<Types> for LogStore {
         // nothing, and lets a full disk be waited out.
         crash::point("append.before");
         let outcome = self
-            .durably(|log, mut on_done| {
+            .write_durably(|log, mut on_done| {
                 if Bug::NoLogSync.is_planted() {
                     std::mem::replace(&mut on_done, Box::new(drop))(Ok(()));
                 }
@@ -378,7 +383,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.common.recent.lock().clear();
 
         crash::point("truncate.before");
-        self.durably(|log, on_done| log.truncate(self.group, log_id.index, on_done))
+        self.write_durably(|log, on_done| log.truncate(self.group, log_id.index, on_done))
             .await
             .map_err(|error| write_error(&error))?;
         crash::point("truncate.saved");
@@ -397,12 +402,14 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn purge(&mut self, log_id: Id) -> Result<(), StorageError> {
         let mark = Bytes::from(types::encode_id(&log_id).map_err(|error| write_error(&error))?);
-        self.common.recent.lock().purged(log_id.index);
+        self.common.recent.lock().remove_purged(log_id.index);
 
         crash::point("purge.before");
-        self.durably(|log, on_done| log.purge(self.group, log_id.index, mark.clone(), on_done))
-            .await
-            .map_err(|error| write_error(&error))?;
+        self.write_durably(|log, on_done| {
+            log.purge(self.group, log_id.index, mark.clone(), on_done);
+        })
+        .await
+        .map_err(|error| write_error(&error))?;
         crash::point("purge.saved");
 
         self.purged = Some(log_id);

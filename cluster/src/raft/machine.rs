@@ -48,7 +48,7 @@ pub(crate) struct Machine {
     /// Publishes the applied index. Outlives the group.
     applied_tx: watch::Sender<u64>,
     /// Bytes of batches applied since the last snapshot.
-    pub(super) fresh_bytes: AtomicU64,
+    pub(super) bytes_since_snapshot: AtomicU64,
     pub(super) snapshot: Mutex<Option<StoredSnapshot>>,
     /// The latest snapshot was taken for openraft, which is about to ask for it.
     pub(super) prepared: AtomicBool,
@@ -65,7 +65,7 @@ pub(crate) struct Progress {
     /// Index of the last entry in the latest snapshot.
     pub(crate) snapshot: Option<u64>,
     /// Bytes of batches applied since.
-    pub(crate) fresh_bytes: u64,
+    pub(crate) bytes_since_snapshot: u64,
 }
 
 impl Machine {
@@ -90,7 +90,7 @@ impl Machine {
             applied_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
             applied_tx,
-            fresh_bytes: AtomicU64::new(0),
+            bytes_since_snapshot: AtomicU64::new(0),
             snapshot: Mutex::new(snapshot),
             prepared: AtomicBool::new(false),
             quarantine_reason: OnceLock::new(),
@@ -98,7 +98,7 @@ impl Machine {
             applied: AsyncMutex::new(Applied::default()),
         };
 
-        machine.publish(applied.id);
+        machine.publish_applied(applied.id);
         Ok(Self {
             applied: AsyncMutex::new(applied),
             ..machine
@@ -123,7 +123,7 @@ impl Machine {
                 .as_ref()
                 .and_then(|(meta, _)| meta.last_log_id)
                 .map(|id| id.index),
-            fresh_bytes: self.fresh_bytes.load(Ordering::Relaxed),
+            bytes_since_snapshot: self.bytes_since_snapshot.load(Ordering::Relaxed),
         }
     }
 
@@ -166,7 +166,7 @@ impl Machine {
         let locks = async { (self.snapshot_lock.lock().await, self.applied.lock().await) };
         let locks = tokio::time::timeout(APPLY_LOCK_TIMEOUT, locks).await;
         let (_snapshot_guard, applied) = locks.map_err(|_elapsed| StateError::Full)?;
-        let covered_bytes = self.fresh_bytes.load(Ordering::Relaxed);
+        let covered_bytes = self.bytes_since_snapshot.load(Ordering::Relaxed);
 
         let (pinned_tx, pinned_rx) = oneshot::channel::<()>();
         let write =
@@ -181,7 +181,8 @@ impl Machine {
 
         let meta = snapshot_meta(&snapshot.mark)
             .map_err(|damage| StateError::Io(format!("a snapshot just written: {damage}")))?;
-        self.fresh_bytes.fetch_sub(covered_bytes, Ordering::Relaxed);
+        self.bytes_since_snapshot
+            .fetch_sub(covered_bytes, Ordering::Relaxed);
         *self.snapshot.lock() = Some((meta, snapshot));
         Ok(mark)
     }
@@ -256,12 +257,12 @@ impl Machine {
         self.prepared.store(true, Ordering::Release);
     }
 
-    pub(super) fn publish(&self, id: Option<Id>) {
+    pub(super) fn publish_applied(&self, id: Option<Id>) {
         if let Some(id) = id {
             self.applied_index.store(id.index, Ordering::Release);
             self.applied_term
                 .store(types::owner_term(id.leader_id), Ordering::Release);
-            self.common.recent.lock().applied(id.index);
+            self.common.recent.lock().trim_applied(id.index);
             self.applied_tx.send_replace(id.index);
         }
     }

@@ -270,7 +270,7 @@ impl Mux {
             Envelope {
                 id,
                 group,
-                answer: false,
+                is_response: false,
                 body: wire::encode(request),
             },
         );
@@ -286,7 +286,7 @@ impl Mux {
         let envelope = Envelope {
             id,
             group: 0,
-            answer: true,
+            is_response: true,
             body: wire::encode(response),
         };
         if let Err(error) = self.push(to, envelope) {
@@ -427,7 +427,7 @@ async fn send_all(to: NodeId, lane: Arc<Lane>, transport: Arc<dyn Transport>, mu
             let Some(mux) = mux.upgrade() else { return };
             let request_ids: BTreeSet<u64> = envelopes
                 .iter()
-                .filter(|envelope| !envelope.answer)
+                .filter(|envelope| !envelope.is_response)
                 .map(|envelope| envelope.id)
                 .collect();
             mux.fail_pending(call_error, |id, _| request_ids.contains(&id));

@@ -174,7 +174,7 @@ impl RaftNetwork<Types> for Peer {
         };
 
         // Votes count only from peers that passed the rollback check.
-        let is_verified = |mux: &Arc<Mux>| mux.verified_peers().has(self.to);
+        let is_verified = |mux: &Arc<Mux>| mux.verified_peers().is_verified(self.to);
         if !self.network.mux.as_ref().is_some_and(is_verified) {
             return Err(Unreachable::new(&NoLink(self.to)).into());
         }
@@ -213,7 +213,7 @@ impl RaftNetwork<Types> for Peer {
             snapshot,
         );
         tokio::select! {
-            sent = counted(transfer) => sent.map_err(|lost| StreamingError::Unreachable(Unreachable::new(&fmt_error(lost)))),
+            sent = count_transfer(transfer) => sent.map_err(|lost| StreamingError::Unreachable(Unreachable::new(&fmt_error(lost)))),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
@@ -225,7 +225,7 @@ impl RaftNetwork<Types> for Peer {
 }
 
 /// Counts the result of a snapshot transfer.
-async fn counted<T>(transfer: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+async fn count_transfer<T>(transfer: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let outcome = transfer.await;
     let result = if outcome.is_ok() { "done" } else { "failed" };
     counter!(names::SNAPSHOTS_SENT, "result" => result).increment(1);

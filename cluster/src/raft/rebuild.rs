@@ -229,7 +229,7 @@ impl Rebuilder {
     /// Returns the writes of one entry, for the shadows after a key.
     fn raise_shadows(&self, after: &[u8], count: u64) -> Result<Vec<Write>> {
         let mut writes: Vec<Write> = Vec::new();
-        while codec::weight(&writes) < ENTRY_BYTES {
+        while codec::estimated_bytes(&writes) < ENTRY_BYTES {
             let after = writes.last().map_or(after, |write| write.key.as_slice());
             let page = self.deps.state.scan(
                 self.request.shard,

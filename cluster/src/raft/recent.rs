@@ -81,20 +81,20 @@ impl Recent {
     }
 
     /// Evicts applied entries down to the size limit.
-    pub(crate) fn applied(&mut self, index: u64) {
-        while self.bytes > APPLIED_BYTES_MAX && self.begins_upto(index) {
+    pub(crate) fn trim_applied(&mut self, index: u64) {
+        while self.bytes > APPLIED_BYTES_MAX && self.starts_at_or_before(index) {
             self.pop_front();
         }
     }
 
     /// Evicts purged entries.
-    pub(crate) fn purged(&mut self, index: u64) {
-        while self.begins_upto(index) {
+    pub(crate) fn remove_purged(&mut self, index: u64) {
+        while self.starts_at_or_before(index) {
             self.pop_front();
         }
     }
 
-    fn begins_upto(&self, index: u64) -> bool {
+    fn starts_at_or_before(&self, index: u64) -> bool {
         let first = self.entries.front();
         first.is_some_and(|entry| entry.log_id.index <= index)
     }
@@ -126,13 +126,13 @@ mod tests {
         for index in 1..=4 {
             recent.push(entry(index, 1000));
         }
-        recent.applied(4);
+        recent.trim_applied(4);
         assert_eq!(recent.get(2, 5).map(|found| found.len()), Some(3));
         recent.push(entry(5, APPLIED_BYTES_MAX));
-        recent.applied(4);
+        recent.trim_applied(4);
         assert!(recent.get(4, 5).is_none(), "too many bytes");
         assert!(recent.get(5, 6).is_some(), "not applied yet");
-        recent.purged(5);
+        recent.remove_purged(5);
         assert!(recent.get(5, 6).is_none());
         assert_eq!(recent.bytes, 0);
     }

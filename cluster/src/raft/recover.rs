@@ -285,8 +285,8 @@ fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, D
     if purged.is_some_and(|purged| next <= purged.index) {
         return Ok(StateCheck::Rebuild(format!(
             "the state ends at {}, and the log has been purged up to {}",
-            index_of(applied.id),
-            index_of(purged)
+            format_index(applied.id),
+            format_index(purged)
         )));
     }
 
@@ -298,7 +298,7 @@ fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, D
         // acknowledged entries.
         return Err(Damage::new(format!(
             "the log ends at {}, but entries up to {} were applied: the log lost acknowledged entries",
-            index_of(last),
+            format_index(last),
             id.index
         )));
     }
@@ -400,6 +400,6 @@ pub(crate) fn sole_voter(
     Ok(voters.next() == Some(node) && voters.next().is_none())
 }
 
-fn index_of(id: Option<Id>) -> String {
+fn format_index(id: Option<Id>) -> String {
     id.map_or_else(|| "the beginning".to_owned(), |id| id.index.to_string())
 }

@@ -27,7 +27,7 @@ pub(crate) struct Envelope {
     /// The target group. Unused in responses.
     pub(crate) group: u64,
     /// `true` if `body` is an [`RaftResponse`].
-    pub(crate) answer: bool,
+    pub(crate) is_response: bool,
     /// An encoded [`RaftRequest`] or [`RaftResponse`].
     pub(crate) body: Bytes,
 }
@@ -81,7 +81,7 @@ pub(crate) enum RaftResponse {
     },
     /// Response to [`RaftRequest::WouldVote`]. After a denial, `after_millis` suggests when to
     /// retry.
-    WouldVote { yes: bool, after_millis: u32 },
+    WouldVote { is_granted: bool, after_millis: u32 },
     /// Response to all other requests.
     Done(bool),
     /// The node has no such group, or it does not run.

@@ -29,7 +29,7 @@ const APPLY_WEIGHT_MAX: usize = 4 << 20;
 #[derive(Default)]
 struct Pending {
     writes: Vec<Write>,
-    weight: usize,
+    bytes: usize,
 }
 
 /// openraft's handle on a [`Machine`].
@@ -54,7 +54,7 @@ impl StateMachine {
                     if Bug::SkippedEntry.is_planted() {
                         pending.writes.clear();
                     }
-                    pending.weight += codec::weight(&writes);
+                    pending.bytes += codec::estimated_bytes(&writes);
                     pending.writes.append(&mut writes);
                     verdicts.push(Verdict::Applied);
                 },
@@ -71,12 +71,12 @@ impl StateMachine {
                 },
                 EntryPayload::Normal(Payload(bytes)) => {
                     machine
-                        .fresh_bytes
+                        .bytes_since_snapshot
                         .fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 },
                 EntryPayload::Blank => {},
             }
-            if pending.weight >= APPLY_WEIGHT_MAX {
+            if pending.bytes >= APPLY_WEIGHT_MAX {
                 self.flush(applied, std::mem::take(&mut pending)).await?;
             }
         }
@@ -98,7 +98,7 @@ impl StateMachine {
             }
             return Err(damage);
         }
-        self.0.publish(applied.id);
+        self.0.publish_applied(applied.id);
         Ok(())
     }
 
@@ -178,8 +178,8 @@ impl RaftStateMachine<Types> for StateMachine {
             id: meta.last_log_id,
             members: meta.last_membership.clone(),
         };
-        self.0.publish(applied.id);
-        self.0.fresh_bytes.store(0, Ordering::Relaxed);
+        self.0.publish_applied(applied.id);
+        self.0.bytes_since_snapshot.store(0, Ordering::Relaxed);
         *self.0.snapshot.lock() = Some((meta.clone(), stored));
         Ok(())
     }

@@ -93,8 +93,8 @@ impl Applied {
         }
         let (id, members_id, members): Disk = codec::decode_meta("applied mark", bytes)?;
         Ok(Self {
-            id: id.map(id_of),
-            members: Members::new(members_id.map(id_of), members_of(members)),
+            id: id.map(id_from_stored),
+            members: Members::new(members_id.map(id_from_stored), members_from_stored(members)),
         })
     }
 
@@ -122,10 +122,10 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
     let payload = match body {
         StoredBody::Blank => EntryPayload::Blank,
         StoredBody::Batch(bytes) => EntryPayload::Normal(Payload(bytes.into())),
-        StoredBody::Membership(members) => EntryPayload::Membership(members_of(members)),
+        StoredBody::Membership(members) => EntryPayload::Membership(members_from_stored(members)),
     };
     Ok(Entry {
-        log_id: id_of(id),
+        log_id: id_from_stored(id),
         payload,
     })
 }
@@ -135,7 +135,7 @@ pub(crate) fn encode_id(id: &Id) -> Result<Vec<u8>, EncodeError> {
 }
 
 pub(crate) fn decode_id(bytes: &[u8]) -> Result<Id, CodecError> {
-    codec::decode_meta("log id", bytes).map(id_of)
+    codec::decode_meta("log id", bytes).map(id_from_stored)
 }
 
 pub(crate) fn encode_vote(vote: &Vote<u64>) -> Result<Vec<u8>, EncodeError> {
@@ -159,7 +159,7 @@ fn stored_id(id: &Id) -> StoredLogId {
     }
 }
 
-fn id_of(id: StoredLogId) -> Id {
+fn id_from_stored(id: StoredLogId) -> Id {
     LogId::new(CommittedLeaderId::new(id.term, id.node), id.index)
 }
 
@@ -174,7 +174,7 @@ fn stored_members(members: &Membership<u64, EmptyNode>) -> StoredMembers {
     }
 }
 
-fn members_of(members: StoredMembers) -> Membership<u64, EmptyNode> {
+fn members_from_stored(members: StoredMembers) -> Membership<u64, EmptyNode> {
     let voters: Vec<BTreeSet<u64>> = members
         .voters
         .into_iter()

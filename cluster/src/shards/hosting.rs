@@ -135,7 +135,7 @@ impl Shards {
             return Ok(());
         };
         replica.queue.close();
-        replica.end().await;
+        replica.retire().await;
         self.erase(shard).await
     }
 
@@ -155,7 +155,7 @@ impl Shards {
 
         let replica = self.replicas.remove(shard).ok_or(ChangeError::NotHosted)?;
         replica.queue.close();
-        replica.end().await;
+        replica.retire().await;
 
         let rebuilder = Rebuilder {
             deps: self.deps.clone(),
@@ -233,7 +233,7 @@ impl Shards {
     /// Health of the local disk.
     pub fn health(&self) -> Health {
         Health {
-            full: matches!(self.log.admit(), Err(LogError::Full)),
+            is_disk_full: matches!(self.log.admit(), Err(LogError::Full)),
             sync_stats: self.log.sync_stats(),
         }
     }

@@ -137,7 +137,7 @@ impl Shards {
             meters: Arc::clone(&self.metrics),
             rebuilds: BTreeMap::new(),
             retry_at: BTreeMap::new(),
-            leave_at: Instant::now(),
+            next_handover_at: Instant::now(),
         };
         let mut tasks = self.tasks.lock();
         tasks.push(tokio::spawn(critical(
@@ -185,7 +185,7 @@ impl Shards {
     pub async fn settled(&self) {
         for shard in self.replicas.all().values() {
             if let Some(group) = shard.group() {
-                group.settled().await;
+                group.wait_for_self_election().await;
             }
         }
     }
@@ -275,12 +275,12 @@ impl Shards {
         term: Term,
         writes: Vec<Write>,
     ) -> Result<Receipt, ProposeError> {
-        let weight = codec::weight(&writes);
+        let bytes = codec::estimated_bytes(&writes);
         let shard = self.replicas.get(shard).ok_or(ProposeError::NotOwner)?;
         if self.stopping.load(Ordering::Acquire) {
             return Err(ProposeError::Unknown);
         }
-        if weight > self.config.limits.command_bytes_max {
+        if bytes > self.config.limits.command_bytes_max {
             return Err(ProposeError::TooLarge);
         }
         if shard.is_quarantined() {
@@ -297,7 +297,7 @@ impl Shards {
         shard.queue.push(Proposal {
             term,
             writes,
-            weight,
+            bytes,
             result_tx,
             proposed_at: Instant::now(),
         })?;
@@ -305,7 +305,7 @@ impl Shards {
     }
 
     /// Fails for a quarantined or missing shard.
-    fn readable(&self, shard: ShardId, table: Table) -> Result<(), ReadError> {
+    fn ensure_readable(&self, shard: ShardId, table: Table) -> Result<(), ReadError> {
         let replica = self.replicas.with(shard, |replica| {
             replica
                 .is_quarantined()
@@ -382,13 +382,13 @@ impl Ledger for Shards {
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
         self.admit(shard, term, writes).unwrap_or_else(|error| {
-            self.metrics.refused(error);
+            self.metrics.record_rejection(error);
             Receipt::ready(Err(error))
         })
     }
 
     fn get(&self, shard: ShardId, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.readable(shard, table)?;
+        self.ensure_readable(shard, table)?;
         self.state.get(shard, table, key)
     }
 
@@ -400,7 +400,7 @@ impl Ledger for Shards {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Pairs, ReadError> {
-        self.readable(shard, table)?;
+        self.ensure_readable(shard, table)?;
         self.state.scan(shard, table, prefix, after, limit)
     }
 }

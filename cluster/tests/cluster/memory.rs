@@ -6,7 +6,7 @@ use std::{
 };
 
 use tokio::time::timeout;
-use umbel_cluster::{Config, Role, Shards, StartError, find_map, force_sole_voter};
+use umbel_cluster::{Config, Role, Shards, StartError, check_map_replica, force_sole_voter};
 use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::{
     Ledger, ProposeError, Table, Write,
@@ -362,7 +362,7 @@ async fn a_damaged_shard_does_not_keep_a_node_from_claiming_the_others() {
 async fn find_map_requires_an_intact_replica() {
     let disk = Disk::new();
     let log: Arc<dyn GroupLog> = Arc::clone(&disk.log) as _;
-    let find = || find_map(&log, disk.state.as_ref(), NodeId(1));
+    let find = || check_map_replica(&log, disk.state.as_ref(), NodeId(1));
     let none = find().expect_err("nothing is there");
     assert!(none.contains("there is none"), "{none}");
     let shards = disk.start(config(1)).await;

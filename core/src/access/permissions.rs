@@ -98,7 +98,7 @@ impl Permissions {
 
     pub(crate) fn from_role_spec(catalog: &Catalog, role: &JsonObject) -> Self {
         let permissions = role.get("rights").map_or(&[][..], Json::one_or_more);
-        let lists = |permission: &JsonObject, field: &str, keyword: &str| {
+        let has_keyword = |permission: &JsonObject, field: &str, keyword: &str| {
             let keywords = permission.get(field).map_or(&[][..], Json::one_or_more);
             let mut keywords = keywords.iter().filter_map(Json::as_str);
             keywords.any(|listed| listed == keyword || listed == "*")
@@ -106,8 +106,8 @@ impl Permissions {
         let granted = Self::from_predicate(|area, verb| {
             let mut permissions = permissions.iter().filter_map(Json::as_object);
             permissions.any(|permission| {
-                lists(permission, "kinds", area.as_str())
-                    && lists(permission, "verbs", verb.as_str())
+                has_keyword(permission, "kinds", area.as_str())
+                    && has_keyword(permission, "verbs", verb.as_str())
             })
         });
 

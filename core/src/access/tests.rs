@@ -220,7 +220,7 @@ fn replace_change(kind: Kind, name: &str, spec: &str) -> Change {
         name: Name::parse(name).expect(name),
         verb: ChangeVerb::Replace(spec.to_owned()),
         conditions: Conditions::default(),
-        by: "anna".to_owned(),
+        caller: "anna".to_owned(),
     }
 }
 

@@ -22,12 +22,12 @@ pub struct Channel {
     /// Time to wait for more notifications to batch into one message.
     pub group_wait: Duration,
     /// Reminder interval for unacknowledged alerts.
-    pub repeat: Option<Duration>,
+    pub reminder_interval: Option<Duration>,
     /// Message rate limit. Excess notifications are delayed and batched.
     pub max_per_hour: u32,
     pub sends_resolved: bool,
     /// The camera events that the channel subscribes to.
-    pub cameras: Vec<CameraEventKind>,
+    pub camera_events: Vec<CameraEventKind>,
     pub is_disabled: bool,
 }
 

@@ -62,12 +62,12 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField
     spec.deny_unknown_fields(&CHANNEL.names())?;
     let destination = spec.required("type", |spec, field| spec.choice(field, &TYPES))?;
     spec.deny_fields_of_other_types(&CHANNEL.common_names(), &CHANNEL.specific_names(spec))?;
-    let complete = CHANNEL.complete(spec)?;
-    let spec = &spec.with(&complete);
+    let complete = CHANNEL.with_defaults(spec)?;
+    let spec = &spec.with_fields(&complete);
 
     let console_url = spec.text("console_url")?;
     console_url
-        .map(|url| host_of(spec, "console_url", url))
+        .map(|url| parse_host(spec, "console_url", url))
         .transpose()?;
     let repeat = match spec.fields().get("repeat").and_then(Json::as_str) {
         Some("never") => None,
@@ -78,13 +78,13 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField
     Ok(Channel {
         name: name.clone(),
         revision: 0,
-        cameras: cameras(spec, &destination)?,
+        camera_events: cameras(spec, &destination)?,
         destination,
         console_url: console_url.map(|url| url.trim_end_matches('/').to_owned()),
         min_severity: spec.required("min_severity", severity)?,
         is_only_named: spec.flag("only_named")?,
         group_wait: spec.required("group_wait", Spec::duration_or_zero)?,
-        repeat,
+        reminder_interval: repeat,
         max_per_hour: spec.required("max_per_hour", Spec::declared_integer)?,
         sends_resolved: spec.flag("send_resolved")?,
         is_disabled: spec.flag("disabled")?,
@@ -240,7 +240,7 @@ fn endpoint(spec: &Spec<'_>, field: &str, url: String) -> Result<Endpoint, Inval
     let allows_http = spec.flag("allow_http")?;
     // An encrypted URL cannot be validated. Only secret fields can be encrypted.
     if is_plaintext(&url) || !CHANNEL.secret_names().contains(&field) {
-        let host = host_of(spec, field, &url)?;
+        let host = parse_host(spec, field, &url)?;
         if url.starts_with("http://") && !allows_http && !is_loopback_host(host) {
             let detail = "is not encrypted: use `https://`, or set `allow_http: true`";
             return Err(spec.error(field, detail));
@@ -255,7 +255,7 @@ fn endpoint(spec: &Spec<'_>, field: &str, url: String) -> Result<Endpoint, Inval
 }
 
 /// Validates an HTTP URL and returns its host.
-fn host_of<'a>(spec: &Spec<'_>, field: &str, url: &'a str) -> Result<&'a str, InvalidField> {
+fn parse_host<'a>(spec: &Spec<'_>, field: &str, url: &'a str) -> Result<&'a str, InvalidField> {
     let rest = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"));

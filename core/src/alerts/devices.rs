@@ -54,11 +54,11 @@ impl DeviceRule {
         };
 
         Ok(Probe {
-            among: filter
+            devices: filter
                 .map(|filter| catalog.expand_query(&filter))
                 .transpose()?,
-            by: self.group_by.clone(),
-            concern: condition,
+            group_by: self.group_by.clone(),
+            condition,
         })
     }
 
@@ -96,7 +96,7 @@ impl DeviceRule {
         populations: &mut GroupSizes,
         open_groups: &BTreeSet<String>,
     ) -> Evaluation {
-        if groups.is_cut {
+        if groups.is_truncated {
             return Evaluation::failed(format!(
                 "the rule has more than {GROUPS_MAX} groups: narrow `devices` or change `by`"
             ));
@@ -122,7 +122,11 @@ impl DeviceRule {
             };
 
             if level == Level::Breached || open_groups.contains(&group) {
-                let devices = groups.named.groups.remove(&group).unwrap_or_default();
+                let devices = groups
+                    .reported_devices
+                    .groups
+                    .remove(&group)
+                    .unwrap_or_default();
                 let level = if level == Level::Clear && hides_silent_devices(&devices) {
                     Level::Between
                 } else {
@@ -135,12 +139,12 @@ impl DeviceRule {
         }
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.evidence.count));
 
-        let incomplete = (missing_shards > 0).then(|| {
+        let incomplete_reason = (missing_shards > 0).then(|| {
             format!("devices on unavailable shards are not counted (unavailable shards: {missing_shards})")
         });
         Evaluation {
             findings,
-            incomplete,
+            incomplete_reason,
         }
     }
 
@@ -148,7 +152,7 @@ impl DeviceRule {
         let GroupCount {
             population,
             affected,
-            unsure: uncertain,
+            uncertain,
             ..
         } = *count;
 
@@ -166,7 +170,7 @@ impl DeviceRule {
     }
 
     fn reported_total(&self, count: &GroupCount) -> u64 {
-        let awaiting_data_count = self.condition.metric().map_or(0, |_| count.by_us);
+        let awaiting_data_count = self.condition.metric().map_or(0, |_| count.cluster_caused);
         count.population.saturating_sub(awaiting_data_count)
     }
 
@@ -191,7 +195,7 @@ impl DeviceRule {
         // Explain what keeps the alert from resolving.
         let recovery_note = match (
             level,
-            count.unsure.saturating_sub(silent_devices.len() as u64),
+            count.uncertain.saturating_sub(silent_devices.len() as u64),
         ) {
             (Level::Between, uncertain @ 1..) => format!("; {uncertain} more not yet recovered"),
             _ => String::new(),
@@ -209,7 +213,7 @@ impl DeviceRule {
             "{affected} of {population} devices ({}){} {}{caveat}",
             format_percent(affected, population),
             group_suffix.unwrap_or_default(),
-            self.condition.predicate(affected == 1),
+            self.condition.verb_phrase(affected == 1),
         );
 
         count.examples.sort_unstable();
@@ -280,7 +284,7 @@ impl Evaluation {
 }
 
 impl DeviceCondition {
-    fn predicate(&self, is_singular: bool) -> String {
+    fn verb_phrase(&self, is_singular: bool) -> String {
         let verb = |singular, plural| if is_singular { singular } else { plural };
         match self {
             Self::Offline => format!("{} offline", verb("is", "are")),
@@ -320,17 +324,17 @@ fn escape_query_term(term: &str) -> String {
 /// Attributes an outage to the cluster if it lost the connections of at least half of the affected
 /// devices.
 fn outage_cause(count: &GroupCount) -> (Cause, String) {
-    let by_cluster = count.by_us;
+    let cluster_caused = count.cluster_caused;
     let affected = count.affected;
-    if by_cluster == 0 {
+    if cluster_caused == 0 {
         let detail = "the devices disconnected or stopped sending heartbeats; no gateway failure was involved";
         return (Cause::Theirs, detail.to_owned());
     }
 
     let detail = format!(
-        "{by_cluster} of the {affected} devices were connected to a gateway that failed or stopped"
+        "{cluster_caused} of the {affected} devices were connected to a gateway that failed or stopped"
     );
-    if by_cluster * 2 >= affected {
+    if cluster_caused * 2 >= affected {
         (Cause::Ours, format!("{detail}, and have not reconnected"))
     } else {
         (Cause::Theirs, format!("only {detail}"))

@@ -64,7 +64,10 @@ impl Alerts {
 
     /// Returns whether any notification is still undelivered.
     pub fn has_work(&self) -> bool {
-        let mut states = self.by_id.values().flat_map(|alert| alert.notices.values());
+        let mut states = self
+            .by_id
+            .values()
+            .flat_map(|alert| alert.notifications.values());
         let mut deliveries = self.deliveries.values();
         states.any(|state| matches!(state, NotificationState::Due(..)))
             || deliveries.any(|delivery| delivery.status == DeliveryStatus::Sending)
@@ -81,7 +84,7 @@ impl Alerts {
             .collect();
         let in_use = last_status
             .iter()
-            .filter(|(channel, _)| self.counters.paced.contains_key(*channel));
+            .filter(|(channel, _)| self.counters.next_send_at.contains_key(*channel));
         in_use
             .filter(|(_, status)| **status != DeliveryStatus::Delivered)
             .count()
@@ -101,7 +104,10 @@ impl Alerts {
 
         if delivery.status == DeliveryStatus::Failed {
             for (alert, _) in &delivery.events {
-                let states = self.by_id.get_mut(alert).map(|alert| &mut alert.notices);
+                let states = self
+                    .by_id
+                    .get_mut(alert)
+                    .map(|alert| &mut alert.notifications);
                 let state = states.and_then(|states| states.get_mut(&delivery.channel));
                 if let Some(state @ NotificationState::Notified(_)) = state {
                     *state = NotificationState::Failed(now, delivery.revision);
@@ -125,7 +131,7 @@ impl Alerts {
         let scope = query.scope();
         let is_visible = |(id, _): &(u64, Event)| {
             let alert = self.by_id.get(id);
-            alert.is_some_and(|alert| alert.is_within(&scope, false))
+            alert.is_some_and(|alert| alert.is_in_scope(&scope, false))
         };
 
         let matching = self.deliveries.values().rev().filter(|delivery| {
@@ -136,7 +142,7 @@ impl Alerts {
                     .as_ref()
                     .is_none_or(|name| *name == delivery.channel)
                 && query.after.is_none_or(|(_, after)| delivery.id < after)
-                && (query.within.is_none() || delivery.events.iter().all(is_visible))
+                && (query.device_scope.is_none() || delivery.events.iter().all(is_visible))
         });
         matching.take(query.limit as usize).cloned().collect()
     }
@@ -170,7 +176,7 @@ impl Alerts {
         });
 
         self.counters
-            .paced
+            .next_send_at
             .retain(|name, _| channels.contains_key(name));
         in_flight
     }
@@ -178,15 +184,14 @@ impl Alerts {
     /// Batches a channel's due notifications into one delivery, if its `group_wait` and rate limit
     /// allow.
     fn batch_due(&mut self, channel: &Channel, now: Timestamp) -> Option<u64> {
-        let due =
-            self.by_id
-                .values()
-                .filter_map(|alert| match alert.notices.get(&channel.name)? {
-                    NotificationState::Due(event, since) => {
-                        Some((*event, Reverse(alert.severity), alert.id, *since))
-                    },
-                    NotificationState::Notified(_) | NotificationState::Failed(..) => None,
-                });
+        let due = self.by_id.values().filter_map(|alert| {
+            match alert.notifications.get(&channel.name)? {
+                NotificationState::Due(event, since) => {
+                    Some((*event, Reverse(alert.severity), alert.id, *since))
+                },
+                NotificationState::Notified(_) | NotificationState::Failed(..) => None,
+            }
+        });
         let mut due: Vec<_> = due.collect();
         let oldest = due.iter().map(|(.., since)| *since).min()?;
         if now.since(oldest) < channel.group_wait || !self.try_acquire_send(channel, now) {
@@ -204,7 +209,7 @@ impl Alerts {
 
         let mut delivery = Delivery::new(channel.name.clone(), &title, now);
         for (event, _, id, _) in due {
-            let states = &mut self.by_id.get_mut(&id)?.notices;
+            let states = &mut self.by_id.get_mut(&id)?.notifications;
             match event {
                 Event::Firing | Event::Reminder => {
                     states.insert(channel.name.clone(), NotificationState::Notified(now))
@@ -221,7 +226,11 @@ impl Alerts {
     fn try_acquire_send(&mut self, channel: &Channel, now: Timestamp) -> bool {
         let interval = Duration::from_hours(1) / channel.max_per_hour.max(1);
         let burst = channel.max_per_hour.clamp(1, BURST_MAX);
-        let next_send_at = self.counters.paced.entry(channel.name.clone()).or_default();
+        let next_send_at = self
+            .counters
+            .next_send_at
+            .entry(channel.name.clone())
+            .or_default();
         // Cap the debt, so that raising the limit takes effect immediately.
         *next_send_at = (now + interval * burst).min(*next_send_at);
         let is_allowed = next_send_at.since(now) <= interval * (burst - 1);
@@ -241,27 +250,27 @@ impl Alert {
         now: Timestamp,
     ) -> bool {
         let state = self.state();
-        if state != State::Firing && self.notices.is_empty() {
+        if state != State::Firing && self.notifications.is_empty() {
             return false;
         }
 
         let next = channels.values().filter_map(|channel| {
             let accepts_rule = rule.is_some_and(|rule| channel.accepts_rule(rule));
-            let current = self.notices.get(&channel.name).copied();
-            let next = next_notice(current, state, accepts_rule, channel, now)?;
+            let current = self.notifications.get(&channel.name).copied();
+            let next = next_notification_state(current, state, accepts_rule, channel, now)?;
             Some((channel.name.clone(), next))
         });
         let next = next.collect();
 
-        let has_changed = next != self.notices;
-        self.notices = next;
+        let has_changed = next != self.notifications;
+        self.notifications = next;
         has_changed
     }
 }
 
 /// Computes the next notification state. `accepts_rule` means that the channel accepts the alert's
 /// rule.
-fn next_notice(
+fn next_notification_state(
     current: Option<NotificationState>,
     state: State,
     accepts_rule: bool,
@@ -271,7 +280,7 @@ fn next_notice(
     let should_notify = state == State::Firing && accepts_rule;
     let is_reminder_due = |notified_at| {
         channel
-            .repeat
+            .reminder_interval
             .is_some_and(|repeat| now.since(notified_at) >= repeat)
     };
 

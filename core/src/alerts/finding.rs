@@ -31,7 +31,7 @@ pub struct Evaluation {
     /// Sorted with the most severe first.
     pub findings: Vec<Finding>,
     /// The reason why findings may be missing.
-    pub incomplete: Option<String>,
+    pub incomplete_reason: Option<String>,
 }
 
 /// The result for one group.
@@ -97,7 +97,7 @@ impl Evaluation {
     pub fn failed(reason: impl Into<String>) -> Self {
         Self {
             findings: Vec::new(),
-            incomplete: Some(reason.into()),
+            incomplete_reason: Some(reason.into()),
         }
     }
 }
@@ -106,7 +106,7 @@ impl FromIterator<Finding> for Evaluation {
     fn from_iter<I: IntoIterator<Item = Finding>>(findings: I) -> Self {
         Self {
             findings: findings.into_iter().collect(),
-            incomplete: None,
+            incomplete_reason: None,
         }
     }
 }
@@ -252,7 +252,7 @@ impl Finding {
         now: Timestamp,
     ) -> Self {
         let pending = backlog.count;
-        let max_lag = max_lag.max(link.pace.interval() * 2);
+        let max_lag = max_lag.max(link.schedule.interval() * 2);
         let peer = match link.side() {
             SyncSide::Cloud => format!("site {name}"),
             SyncSide::Site => "the cloud".to_owned(),

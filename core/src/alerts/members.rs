@@ -43,7 +43,9 @@ impl AlertDeviceState {
             DeviceVerdict::Affected | DeviceVerdict::AffectedByCluster => Some(Self::Affected),
             DeviceVerdict::Uncertain => Some(Self::Recovering),
             DeviceVerdict::NoData => Some(Self::NoData),
-            DeviceVerdict::Healthy | DeviceVerdict::Uncounted | DeviceVerdict::Awaited => None,
+            DeviceVerdict::Healthy | DeviceVerdict::Uncounted | DeviceVerdict::MetricPending => {
+                None
+            },
         }
     }
 }
@@ -53,7 +55,8 @@ impl AlertDeviceState {
 pub struct ReportedDevices {
     pub(super) groups: BTreeMap<String, BTreeMap<String, AlertDeviceState>>,
     /// The number of reported devices that no alert tracks yet.
-    newcomers: usize,
+    #[serde(rename = "newcomers")]
+    untracked_count: usize,
 }
 
 impl ReportedDevices {
@@ -67,9 +70,9 @@ impl ReportedDevices {
         is_tracked: bool,
     ) -> bool {
         let group_size = self.groups.get(group).map_or(0, BTreeMap::len);
-        let has_room = group_size < MEMBERS_MAX && self.newcomers < TRACKED_MAX;
+        let has_room = group_size < MEMBERS_MAX && self.untracked_count < TRACKED_MAX;
         if is_tracked || has_room && state == AlertDeviceState::Affected {
-            self.newcomers += usize::from(!is_tracked);
+            self.untracked_count += usize::from(!is_tracked);
             let devices = self.groups.entry(group.to_owned()).or_default();
             devices.insert(device.to_owned(), state);
         }

@@ -29,11 +29,14 @@ const FLAPPING_GRACE: Duration = Duration::from_mins(1);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Probe {
     /// The devices to count.
-    pub among: Option<Query>,
+    #[serde(rename = "among")]
+    pub devices: Option<Query>,
     /// The field to group by.
-    pub by: Option<String>,
+    #[serde(rename = "by")]
+    pub group_by: Option<String>,
     /// The condition that makes a device affected.
-    pub concern: DeviceCondition,
+    #[serde(rename = "concern")]
+    pub condition: DeviceCondition,
 }
 
 // Rule parsing rejects bounds that are NaN.
@@ -74,7 +77,7 @@ pub enum DeviceVerdict {
     Uncounted,
     /// The shard owner is too new to know whether the device sends the metric. Thresholds count it as healthy, so that the first
     /// value after a failover is not 100%. The reported total excludes it.
-    Awaited,
+    MetricPending,
 }
 
 /// The state of a device, apart from its latest value.
@@ -161,7 +164,7 @@ impl DeviceCondition {
             },
             _ if context.is_tracked => DeviceVerdict::NoData,
             (None, Some(_)) if is_old => DeviceVerdict::Uncounted,
-            (None, Some(_)) => DeviceVerdict::Awaited,
+            (None, Some(_)) => DeviceVerdict::MetricPending,
             _ => DeviceVerdict::Healthy,
         }
     }
@@ -178,7 +181,10 @@ impl Bound {
             }
         };
 
-        match (is_beyond(self.limit), has_crossed && is_beyond(self.clear)) {
+        match (
+            is_beyond(self.limit),
+            has_crossed && is_beyond(self.clear_value),
+        ) {
             (true, _) => DeviceVerdict::Affected,
             (false, true) => DeviceVerdict::Uncertain,
             (false, false) => DeviceVerdict::Healthy,
@@ -199,18 +205,18 @@ impl Probe {
     ) {
         let record = device.record;
         let is_selected = self
-            .among
+            .devices
             .as_ref()
             .is_none_or(|filter| filter.matches(device));
         let was_online = record.presence != Presence::Never;
-        let may_count = was_online || self.concern.metric().is_some();
+        let may_count = was_online || self.condition.metric().is_some();
         if !is_selected || !may_count || record.attributes.maintenance {
             return;
         }
 
-        let verdict = match &self.concern {
+        let verdict = match &self.condition {
             DeviceCondition::Offline => {
-                let changed_at = record.connection_changed().filter(|_| device.flapping);
+                let changed_at = record.connection_changed_at().filter(|_| device.flapping);
                 let flapping_for = changed_at.map(|at| now.since(at));
                 DeviceVerdict::from_presence(record.presence, record.reason, flapping_for)
             },
@@ -243,10 +249,12 @@ pub struct GroupCount {
     pub population: u64,
     pub affected: u64,
     /// Affected devices whose connection the cluster lost or closed. A `metric` rule has none, and counts its
-    /// [`DeviceVerdict::Awaited`] devices here, because the wire format is fixed.
-    pub by_us: u64,
+    /// [`DeviceVerdict::MetricPending`] devices here, because the wire format is fixed.
+    #[serde(rename = "by_us")]
+    pub cluster_caused: u64,
     /// Devices that may be affected.
-    pub unsure: u64,
+    #[serde(rename = "unsure")]
+    pub uncertain: u64,
     /// A sample of the affected devices.
     pub examples: Vec<String>,
 }
@@ -260,12 +268,12 @@ impl GroupCount {
         Self {
             population: 1,
             affected: is_affected.into(),
-            by_us: matches!(
+            cluster_caused: matches!(
                 verdict,
-                DeviceVerdict::AffectedByCluster | DeviceVerdict::Awaited
+                DeviceVerdict::AffectedByCluster | DeviceVerdict::MetricPending
             )
             .into(),
-            unsure: matches!(verdict, DeviceVerdict::Uncertain | DeviceVerdict::NoData).into(),
+            uncertain: matches!(verdict, DeviceVerdict::Uncertain | DeviceVerdict::NoData).into(),
             examples: Vec::from_iter(is_affected.then(|| device.to_owned())),
         }
     }
@@ -275,8 +283,8 @@ impl AddAssign for GroupCount {
     fn add_assign(&mut self, other: Self) {
         self.population += other.population;
         self.affected += other.affected;
-        self.by_us += other.by_us;
-        self.unsure += other.unsure;
+        self.cluster_caused += other.cluster_caused;
+        self.uncertain += other.uncertain;
         let free_slots = EXAMPLES_MAX.saturating_sub(self.examples.len());
         self.examples
             .extend(other.examples.into_iter().take(free_slots));
@@ -288,13 +296,15 @@ impl AddAssign for GroupCount {
 pub struct GroupCounts {
     pub counts: BTreeMap<String, GroupCount>,
     /// There were more than [`GROUPS_MAX`] groups, so the counts are unreliable.
-    pub is_cut: bool,
+    #[serde(rename = "is_cut")]
+    pub is_truncated: bool,
     /// The devices of the rule's open alerts. `None` if devices are not to be named: release 0.2 only counts.
     #[serde(skip)]
     pub tracked: Option<Arc<BTreeSet<String>>>,
     /// The tracked devices that have not recovered, and other affected devices. They travel beside the counts.
     #[serde(skip)]
-    pub named: ReportedDevices,
+    #[serde(rename = "named")]
+    pub reported_devices: ReportedDevices,
 }
 
 impl GroupCounts {
@@ -320,10 +330,11 @@ impl GroupCounts {
 
         let is_tracked = tracked.contains(device);
         match value {
-            Value::Text(text) => self.named.add(text, device, state, is_tracked),
-            Value::Number(number) => self
-                .named
-                .add(&number.to_string(), device, state, is_tracked),
+            Value::Text(text) => self.reported_devices.add(text, device, state, is_tracked),
+            Value::Number(number) => {
+                self.reported_devices
+                    .add(&number.to_string(), device, state, is_tracked)
+            },
             Value::Position(_) => false,
         }
     }
@@ -352,15 +363,15 @@ impl GroupCounts {
         } else if self.counts.len() < GROUPS_MAX {
             self.counts.insert(group.to_owned(), count);
         } else {
-            self.is_cut = true;
+            self.is_truncated = true;
         }
     }
 }
 
 impl AddAssign for GroupCounts {
     fn add_assign(&mut self, other: Self) {
-        self.is_cut = self.is_cut.max(other.is_cut);
-        self.named.merge(other.named);
+        self.is_truncated = self.is_truncated.max(other.is_truncated);
+        self.reported_devices.merge(other.reported_devices);
         for (group, count) in other.counts {
             self.add_to(&group, count);
         }

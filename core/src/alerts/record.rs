@@ -62,7 +62,8 @@ pub struct Transition {
     /// The new state.
     pub state: State,
     /// The user who caused the transition, if any.
-    pub by: Option<String>,
+    #[serde(rename = "by")]
+    pub author: Option<String>,
     /// The finding's summary or the user's comment.
     pub detail: Option<String>,
 }
@@ -83,7 +84,8 @@ pub struct Alert {
     pub id: u64,
     pub rule: Name,
     /// The grouping key: a device field, `rollout`, `stream`, `sink` or `site`.
-    pub by: Option<String>,
+    #[serde(rename = "by")]
+    pub group_by: Option<String>,
     /// Empty if the rule has only one group.
     pub group: String,
     subject: Subject,
@@ -104,7 +106,8 @@ pub struct Alert {
     /// Oldest first.
     pub timeline: Vec<Transition>,
     /// The notification state per channel.
-    pub(super) notices: BTreeMap<Name, NotificationState>,
+    #[serde(rename = "notices")]
+    pub(super) notifications: BTreeMap<Name, NotificationState>,
 }
 
 impl Alert {
@@ -114,7 +117,7 @@ impl Alert {
         let mut alert = Self {
             id,
             rule: rule.name.clone(),
-            by: group_by,
+            group_by,
             group,
             subject,
             severity: rule.severity,
@@ -127,7 +130,7 @@ impl Alert {
             acknowledged_by: None,
             silenced_by: None,
             timeline: Vec::new(),
-            notices: BTreeMap::new(),
+            notifications: BTreeMap::new(),
         };
         alert.record_transition(State::Pending, None, None, now);
         alert
@@ -154,21 +157,21 @@ impl Alert {
 
     /// Returns whether a scope covers all devices that the alert counts. A caller with a device
     /// scope can read cluster alerts, as it can read the cluster status, but cannot change them.
-    pub fn is_within(&self, scope: &AccessScope, is_change: bool) -> bool {
+    pub fn is_in_scope(&self, scope: &AccessScope, is_change: bool) -> bool {
         match (scope, &self.subject) {
             (AccessScope::Nothing, _) => false,
             (AccessScope::Everything, _) => true,
             (AccessScope::Devices(_), Subject::Cluster) => !is_change,
             (AccessScope::Devices(caller_devices), Subject::Devices(rule_devices)) => {
                 rule_devices.as_deref() == Some(caller_devices.as_str())
-                    || self.is_group_of(caller_devices)
+                    || self.is_group_in_scope(caller_devices)
             },
         }
     }
 
-    fn is_group_of(&self, caller_devices: &Query) -> bool {
+    fn is_group_in_scope(&self, caller_devices: &Query) -> bool {
         let field = self
-            .by
+            .group_by
             .as_deref()
             .and_then(|group_by| Field::parse(group_by).ok());
         field.is_some_and(|field| caller_devices.matches(&AnyDeviceInGroup(field, &self.group)))
@@ -177,7 +180,7 @@ impl Alert {
     /// Returns whether the rule still has the subject and grouping that the alert started with.
     pub(super) fn matches_rule(&self, rule: &Rule) -> bool {
         let (group_by, subject) = rule.condition.grouping();
-        self.by == group_by && self.subject == subject
+        self.group_by == group_by && self.subject == subject
     }
 
     /// Adds a step to the timeline.
@@ -194,7 +197,7 @@ impl Alert {
         self.timeline.push(Transition {
             at,
             state,
-            by: author.map(str::to_owned),
+            author: author.map(str::to_owned),
             detail: detail.map(one_line),
         });
     }
@@ -207,7 +210,7 @@ impl Alert {
         let detail = format!("more devices are affected: {}", self.evidence.summary);
         self.record_transition(self.state(), None, Some(&detail), now);
         if self.state() == State::Firing {
-            let states = self.notices.values_mut();
+            let states = self.notifications.values_mut();
             for state in
                 states.filter(|state| !matches!(state, NotificationState::Due(Event::Firing, _)))
             {
@@ -245,7 +248,7 @@ impl Alert {
         if self.state() == State::Firing {
             // Send a reminder when the silence ends.
             let notified = self
-                .notices
+                .notifications
                 .values_mut()
                 .filter(|state| matches!(state, NotificationState::Notified(_)));
             notified.for_each(|state| *state = NotificationState::Due(Event::Reminder, now));

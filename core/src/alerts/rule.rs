@@ -117,5 +117,6 @@ pub struct Bound {
     /// The last value that does not breach.
     pub limit: f64,
     /// The value at which a device recovers.
-    pub clear: f64,
+    #[serde(rename = "clear")]
+    pub clear_value: f64,
 }

@@ -365,7 +365,7 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
     Ok(Bound {
         is_upper,
         limit,
-        clear,
+        clear_value: clear,
     })
 }
 

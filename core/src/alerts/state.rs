@@ -34,7 +34,8 @@ pub struct AlertCounters {
     pub(super) last_alert: u64,
     pub(super) last_delivery: u64,
     /// The GCRA theoretical arrival time of each channel.
-    pub(super) paced: BTreeMap<Name, Timestamp>,
+    #[serde(rename = "paced")]
+    pub(super) next_send_at: BTreeMap<Name, Timestamp>,
 }
 
 /// The key of a stored row. Rows are written in this order, so a crash in between can repeat a
@@ -68,7 +69,8 @@ pub struct AlertListQuery {
     /// Alerts of this rule, or deliveries of this channel.
     pub name: Option<Name>,
     /// The caller's device scope.
-    pub within: Option<Query>,
+    #[serde(rename = "within")]
+    pub device_scope: Option<Query>,
     /// Pagination cursor: whether the last item was open, and its ID.
     pub after: Option<(bool, u64)>,
     pub limit: u32,
@@ -76,7 +78,7 @@ pub struct AlertListQuery {
 
 impl AlertListQuery {
     pub(super) fn scope(&self) -> AccessScope {
-        self.within
+        self.device_scope
             .clone()
             .map_or(AccessScope::Everything, AccessScope::Devices)
     }
@@ -157,14 +159,14 @@ impl Alerts {
     }
 
     /// Returns the unresolved alerts.
-    pub fn open(&self) -> impl Iterator<Item = &Alert> {
+    pub fn open_alerts(&self) -> impl Iterator<Item = &Alert> {
         self.by_id.values().filter(|alert| alert.is_open())
     }
 
     /// The devices that belong to the open alerts of a rule. An alert of release 0.2 knows only its examples.
     pub fn tracked(&self, rule: &Name) -> BTreeSet<String> {
         let devices = self
-            .open()
+            .open_alerts()
             .filter(|alert| alert.rule == *rule)
             .flat_map(|alert| {
                 let tracked = self.tracked_devices.get(&alert.id);
@@ -190,7 +192,7 @@ impl Alerts {
                 && (query.states.is_empty() || query.states.contains(&alert.state()))
                 && query.name.as_ref().is_none_or(|rule| *rule == alert.rule)
                 && query.after.is_none_or(|after| sort_key(alert) < after)
-                && alert.is_within(&scope, false)
+                && alert.is_in_scope(&scope, false)
         });
 
         let mut matching: Vec<_> = matching.collect();
@@ -214,12 +216,12 @@ impl Alerts {
 
     /// Applies the result of a rule evaluation.
     pub fn evaluate(&mut self, rule: &Rule, evaluation: Evaluation, now: Timestamp) {
-        let is_complete = evaluation.incomplete.is_none();
-        let rule_alerts = self.open().filter(|alert| alert.rule == rule.name);
+        let is_complete = evaluation.incomplete_reason.is_none();
+        let rule_alerts = self.open_alerts().filter(|alert| alert.rule == rule.name);
         let mut open_by_group: BTreeMap<_, _> = rule_alerts
             .map(|alert| (alert.group.clone(), alert.id))
             .collect();
-        let capacity = OPEN_MAX.saturating_sub(self.open().count());
+        let capacity = OPEN_MAX.saturating_sub(self.open_alerts().count());
         let mut capacity = capacity.min(OPEN_PER_RULE_MAX.saturating_sub(open_by_group.len()));
         capacity = capacity.max(open_by_group.is_empty().into());
 
@@ -254,7 +256,7 @@ impl Alerts {
         let limit_warning = (omitted > 0).then(|| {
             format!("{omitted} more groups are affected, but the limit of open alerts is reached")
         });
-        let problem = evaluation.incomplete.or(limit_warning);
+        let problem = evaluation.incomplete_reason.or(limit_warning);
         self.last_evaluations
             .insert(rule.name.clone(), (now, problem));
     }
@@ -285,7 +287,7 @@ impl Alerts {
         let level = finding
             .as_ref()
             .map_or(Level::Clear, |finding| finding.level);
-        let lacks_data = finding.as_ref().is_some_and(names_silent_device);
+        let lacks_data = finding.as_ref().is_some_and(has_silent_device);
         let was_incomplete =
             std::mem::replace(&mut alert.is_incomplete, !is_complete || lacks_data);
         alert.severity = rule.severity;
@@ -306,7 +308,7 @@ impl Alerts {
             self.dirty.insert(Key::Alert(id));
         }
 
-        let is_hold_over = if (alert.fired_at, level) == (None, Level::Breached) {
+        let has_pending_elapsed = if (alert.fired_at, level) == (None, Level::Breached) {
             let breached_for = now.since(*self.breached_since.entry(id).or_insert(now));
             now.since(alert.since) >= rule.pending_period
                 && breached_for >= rule.pending_period.min(HOLD_AFTER_GAP)
@@ -316,7 +318,7 @@ impl Alerts {
         };
 
         match (alert.fired_at, level) {
-            (None, Level::Breached) if is_hold_over => {
+            (None, Level::Breached) if has_pending_elapsed => {
                 alert.fired_at = Some(now);
                 let summary = alert.evidence.summary.clone();
                 alert.record_transition(State::Firing, None, Some(&summary), now);
@@ -409,7 +411,7 @@ impl Alerts {
     ) {
         self.last_evaluations
             .retain(|rule, _| rules.contains_key(rule));
-        let orphans = self.open().filter_map(|alert| {
+        let orphans = self.open_alerts().filter_map(|alert| {
             let reason = match rules.get(&alert.rule) {
                 Some(rule) if alert.matches_rule(rule) => return None,
                 Some(_) => "the rule's type, `devices` or `by` changed",
@@ -465,7 +467,7 @@ impl Alerts {
     }
 }
 
-fn names_silent_device(finding: &Finding) -> bool {
+fn has_silent_device(finding: &Finding) -> bool {
     let mut devices = finding.devices.iter().flatten();
     devices.any(|(_, state)| *state == AlertDeviceState::NoData)
 }

@@ -75,7 +75,7 @@ impl Fixture {
             name: name(called),
             verb,
             conditions: Conditions::default(),
-            by: "anna".to_owned(),
+            caller: "anna".to_owned(),
         };
         self.revision += 1;
         match decide(&self.catalog, &change, self.revision, self.now())? {
@@ -124,7 +124,7 @@ impl Fixture {
             .probe(&rule.name, &self.catalog, &silences, now)
             .expect("a probe");
         let by = probe
-            .by
+            .group_by
             .as_deref()
             .map(|by| Field::parse_grouping(by).expect("a field"));
         let tracked = std::sync::Arc::new(self.alerts.tracked(&rule.name));
@@ -135,7 +135,7 @@ impl Fixture {
                 was_online,
             };
             probe
-                .concern
+                .condition
                 .evaluate_latest(self.latest.get(id.as_str()).copied(), history, now)
         };
         let mut groups = GroupCounts::tracking(std::sync::Arc::clone(&tracked));
@@ -146,7 +146,10 @@ impl Fixture {
                 []
             );
         }
-        let open = self.alerts.open().filter(|alert| alert.rule == rule.name);
+        let open = self
+            .alerts
+            .open_alerts()
+            .filter(|alert| alert.rule == rule.name);
         let open: BTreeSet<_> = open.map(|alert| alert.group.clone()).collect();
         let populations = self.populations.entry(rule.name.clone()).or_default();
         let evaluation = devices.evaluate(groups, missing, populations, &open);
@@ -509,7 +512,7 @@ fn a_device_scope_covers_only_alerts_entirely_within_it() {
         let within = world
             .all()
             .into_iter()
-            .filter(|alert| alert.is_within(&reach, true));
+            .filter(|alert| alert.is_in_scope(&reach, true));
         assert_eq!(
             within
                 .map(|alert| alert.rule.to_string())
@@ -537,7 +540,7 @@ proptest! {
             if dies {
                 world.fail_over();
             }
-            prop_assert!(world.alerts.open().count() <= 1);
+            prop_assert!(world.alerts.open_alerts().count() <= 1);
         }
         let mut words: Vec<_> = world.titles().iter().map(|title| title.starts_with("[FIRING]")).collect();
         let steps = world.all().into_iter().flat_map(|alert| alert.timeline);
@@ -553,9 +556,9 @@ proptest! {
         is_by_query: bool,
     ) {
         let probe = Probe {
-            among: Some(Query::parse("NOT id:d*7").expect("a query")),
-            by: None,
-            concern: if is_by_query { DeviceCondition::Matches(Query::parse("flapping:true").expect("a query")) } else { DeviceCondition::Offline },
+            devices: Some(Query::parse("NOT id:d*7").expect("a query")),
+            group_by: None,
+            condition: if is_by_query { DeviceCondition::Matches(Query::parse("flapping:true").expect("a query")) } else { DeviceCondition::Offline },
         };
         let (by, now) = (Field::parse_grouping("site").expect("a field"), START + Duration::from_secs(90));
         let (mut index, mut expected, mut found) = (Index::default(), GroupCounts::default(), GroupCounts::default());

@@ -22,12 +22,12 @@ impl DenialAggregator {
     /// Counts a denial. Returns the first entry for each key, which the caller writes immediately.
     pub fn add(&mut self, entry: Entry) -> Option<Entry> {
         let mut entry = entry;
-        let mut key = (entry.by.clone(), entry.address, entry.after.clone());
+        let mut key = (entry.caller.clone(), entry.address, entry.after.clone());
         if self.0.len() >= AGGREGATES_MAX && !self.0.contains_key(&key) {
             key = (String::new(), None, None);
             entry = Entry {
-                by: String::new(),
-                proof: AuditCredential::Nothing,
+                caller: String::new(),
+                credential: AuditCredential::Nothing,
                 address: None,
                 name: None,
                 device: None,
@@ -49,7 +49,7 @@ impl DenialAggregator {
     /// denials, which the caller rewrites under the same ID.
     pub fn take(&mut self, now: Option<Timestamp>) -> Vec<Entry> {
         let is_expired = |_: &_, aggregate: &mut Entry| {
-            now.is_none_or(|now| now.since(aggregate.stamp.at) >= AGGREGATION_WINDOW)
+            now.is_none_or(|now| now.since(aggregate.id.at) >= AGGREGATION_WINDOW)
         };
         let expired = self.0.extract_if(.., is_expired);
         expired
@@ -97,6 +97,6 @@ mod tests {
         let [others] = sums.as_slice() else {
             panic!("{sums:?}")
         };
-        assert_eq!((others.by.as_str(), others.count), ("", 10_000 - 256));
+        assert_eq!((others.caller.as_str(), others.count), ("", 10_000 - 256));
     }
 }

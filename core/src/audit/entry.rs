@@ -73,14 +73,18 @@ pub enum AuditCredential {
 /// A change or attempted change by one request. Part of the storage and wire formats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    pub stamp: AuditId,
+    #[serde(rename = "stamp")]
+    pub id: AuditId,
     /// The caller: a user name, `token:deploy` or `local`. Empty if unknown.
-    pub by: String,
-    pub proof: AuditCredential,
+    #[serde(rename = "by")]
+    pub caller: String,
+    #[serde(rename = "proof")]
+    pub credential: AuditCredential,
     /// The caller's address.
     pub address: Option<IpAddr>,
     /// The request ID, as in the response and the server log.
-    pub request: String,
+    #[serde(rename = "request")]
+    pub request_id: String,
     /// The action: `create`, `change`, `delete`, `drain` …
     pub verb: String,
     /// The kind of resource: `device`, `shadow`, `site` …
@@ -104,15 +108,15 @@ impl Entry {
     #[must_use]
     pub fn bounded(mut self) -> Self {
         let texts = [
-            &mut self.by,
-            &mut self.request,
+            &mut self.caller,
+            &mut self.request_id,
             &mut self.verb,
             &mut self.kind,
         ];
         texts.into_iter().for_each(truncate_text);
         self.name.as_mut().into_iter().for_each(truncate_text);
         self.device.as_mut().into_iter().for_each(truncate_text);
-        match &mut self.proof {
+        match &mut self.credential {
             AuditCredential::Session(id)
             | AuditCredential::Token(id)
             | AuditCredential::Certificate(id) => truncate_text(id),
@@ -137,7 +141,7 @@ impl Entry {
     pub fn redact(&mut self, cutoff: impl FnOnce(&str) -> Timestamp) -> bool {
         let is_erased = self
             .shadow_device()
-            .is_some_and(|device| self.stamp.at < cutoff(device));
+            .is_some_and(|device| self.id.at < cutoff(device));
         if is_erased {
             self.before = None;
             self.after = Some(ERASED.to_owned());
@@ -148,7 +152,8 @@ impl Entry {
     /// Estimates the size in bytes.
     pub fn estimated_bytes(&self) -> usize {
         let part = |part: &Option<String>| part.as_ref().map_or(0, String::len);
-        let text_bytes = self.by.len() + self.request.len() + self.verb.len() + self.kind.len();
+        let text_bytes =
+            self.caller.len() + self.request_id.len() + self.verb.len() + self.kind.len();
         let name_bytes = part(&self.name) + part(&self.device);
         64 + text_bytes + name_bytes + part(&self.before) + part(&self.after)
     }
@@ -177,11 +182,11 @@ pub(super) mod tests {
 
     pub(in super::super) fn entry(at: u64, by: &str) -> Entry {
         Entry {
-            stamp: stamp(at, 0),
-            by: by.to_owned(),
-            proof: AuditCredential::Session("s1".to_owned()),
+            id: stamp(at, 0),
+            caller: by.to_owned(),
+            credential: AuditCredential::Session("s1".to_owned()),
             address: Some([192, 0, 2, 7].into()),
-            request: "r1".to_owned(),
+            request_id: "r1".to_owned(),
             verb: "change".to_owned(),
             kind: "site".to_owned(),
             name: Some("hq".to_owned()),
@@ -214,12 +219,12 @@ pub(super) mod tests {
     fn untrusted_strings_are_truncated_at_a_character_boundary() {
         let long = Entry {
             name: Some("ü".repeat(200)),
-            by: "a".repeat(TEXT_BYTES_MAX),
+            caller: "a".repeat(TEXT_BYTES_MAX),
             before: Some(" ".repeat(DIFF_BYTES_MAX + 1)),
             ..entry(1, "")
         };
         let cut = long.clone().bounded();
         assert_eq!(cut.name, Some("ü".repeat(126) + "…"));
-        assert_eq!((cut.by, cut.before), (long.by, None));
+        assert_eq!((cut.caller, cut.before), (long.caller, None));
     }
 }

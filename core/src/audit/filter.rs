@@ -9,7 +9,8 @@ use crate::time::Timestamp;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
     /// The caller.
-    pub by: Option<String>,
+    #[serde(rename = "by")]
+    pub caller: Option<String>,
     pub kind: Option<String>,
     pub name: Option<String>,
     /// Matches the device and its resources.
@@ -27,8 +28,8 @@ impl Filter {
         let is_match = |expected: &Option<String>, actual: Option<&String>| {
             expected.is_none() || expected.as_ref() == actual
         };
-        let at = entry.stamp.at;
-        is_match(&self.by, Some(&entry.by))
+        let at = entry.id.at;
+        is_match(&self.caller, Some(&entry.caller))
             && is_match(&self.kind, Some(&entry.kind))
             && is_match(&self.name, entry.name.as_ref())
             && is_match(&self.device, entry.device.as_ref())
@@ -51,7 +52,7 @@ mod tests {
         let text = |text: &str| Some(text.to_owned());
         let time = |millis| Some(Timestamp::from_millis(millis));
         let all = Filter {
-            by: text("anna"),
+            caller: text("anna"),
             kind: text("site"),
             name: text("hq"),
             device: text("lamp"),
@@ -66,7 +67,7 @@ mod tests {
                 ..all.clone()
             },
             Filter {
-                by: text("ann"),
+                caller: text("ann"),
                 ..all.clone()
             },
             Filter {

@@ -170,12 +170,7 @@ impl Decision {
 
 /// Removes the statement that `error` names, if it is an `Allow`. This never widens a policy.
 fn without_rejected_allow(text: &str, error: &PolicyError) -> Option<String> {
-    let (PolicyError::Value {
-        place: location, ..
-    }
-    | PolicyError::Unsupported {
-        place: location, ..
-    }) = error
+    let (PolicyError::Value { location, .. } | PolicyError::Unsupported { location, .. }) = error
     else {
         return None;
     };

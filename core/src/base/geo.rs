@@ -189,7 +189,7 @@ impl FromStr for Polygon {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let usage = "`polygon` must be LNG,LAT of each corner, like 13.0,52.3,13.8,52.3,13.4,52.7";
-        let numbers = all_numbers(text).ok_or(usage)?;
+        let numbers = parse_number_list(text).ok_or(usage)?;
         let (corners, rest) = numbers.as_chunks();
         if !rest.is_empty() {
             return Err(format!("the last corner has no latitude: {usage}"));
@@ -207,10 +207,10 @@ impl FromStr for Polygon {
 }
 
 fn numbers<const N: usize>(text: &str) -> Option<[f64; N]> {
-    all_numbers(text)?.try_into().ok()
+    parse_number_list(text)?.try_into().ok()
 }
 
-fn all_numbers(text: &str) -> Option<Vec<f64>> {
+fn parse_number_list(text: &str) -> Option<Vec<f64>> {
     let number = |part: &str| {
         part.trim()
             .parse()

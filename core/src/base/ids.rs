@@ -22,7 +22,7 @@ fn check(
     kind: &'static str,
     text: &str,
     max: usize,
-    allowed: fn(char) -> bool,
+    is_allowed_char: fn(char) -> bool,
 ) -> Result<(), IdError> {
     if text.is_empty() {
         return Err(IdError::Empty { kind });
@@ -30,7 +30,7 @@ fn check(
     if text.len() > max {
         return Err(IdError::TooLong { kind, max });
     }
-    if !text.chars().all(allowed) {
+    if !text.chars().all(is_allowed_char) {
         return Err(IdError::Character { kind });
     }
     Ok(())

@@ -108,12 +108,12 @@ pub fn read(bytes: &[u8], limits: &JsonLimits) -> Result<Json, JsonError> {
         .and_then(|value| deserializer.end().map(|()| value))
         .map_err(|error| match state.duplicate_key.take() {
             Some(key) => JsonError::DuplicateKey(truncate_for_display(&key)),
-            None => JsonError::Syntax(describe(text, &error)),
+            None => JsonError::Syntax(describe_syntax_error(text, &error)),
         })
 }
 
 /// Formats a syntax error, with a hint for common mistakes such as comments and curly quotes.
-fn describe(text: &str, error: &serde_json::Error) -> String {
+fn describe_syntax_error(text: &str, error: &serde_json::Error) -> String {
     let line = text.lines().nth(error.line().saturating_sub(1));
     let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
     let hint = match rest.and_then(|rest| rest.chars().next()) {

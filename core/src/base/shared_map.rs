@@ -37,7 +37,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.chunks.get(self.position(key))?.get(key)
+        self.chunks.get(self.chunk_index(key))?.get(key)
     }
 
     /// All entries, in key order.
@@ -50,7 +50,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         &'a self,
         after: Option<&K>,
     ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V> {
-        let position = after.map_or(0, |key| self.position(key));
+        let position = after.map_or(0, |key| self.chunk_index(key));
         let mut chunks = self.chunks.iter().skip(position);
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let first = chunks.next();
@@ -64,7 +64,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         if value.is_none() {
             self.get(key)?;
         }
-        let position = self.position(key);
+        let position = self.chunk_index(key);
         let chunks = Arc::make_mut(&mut self.chunks);
         if chunks.is_empty() {
             chunks.push(Arc::default());
@@ -111,7 +111,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     /// The index of the chunk that holds a key, or would hold it.
-    fn position(&self, key: &K) -> usize {
+    fn chunk_index(&self, key: &K) -> usize {
         let is_before = |chunk: &Arc<BTreeMap<K, V>>| chunk.keys().next() <= Some(key);
         self.chunks.partition_point(is_before).saturating_sub(1)
     }

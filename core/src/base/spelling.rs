@@ -9,7 +9,7 @@ const PREFIX_LEN_MIN: usize = 4;
 pub fn nearest<'a>(input: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let is_prefix = |a: &str, b: &str| a.len() >= PREFIX_LEN_MIN && b.starts_with(a);
     candidates
-        .map(|candidate| (distance(input, candidate), candidate))
+        .map(|candidate| (edit_distance(input, candidate), candidate))
         .filter(|(edits, candidate)| {
             *edits <= EDITS_MAX.min(candidate.len() / 2)
                 || is_prefix(input, candidate)
@@ -20,7 +20,7 @@ pub fn nearest<'a>(input: &str, candidates: impl Iterator<Item = &'a str>) -> Op
 }
 
 /// Levenshtein distance, in one row.
-pub fn distance(a: &str, b: &str) -> usize {
+pub fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
 
@@ -52,6 +52,6 @@ mod tests {
         assert_eq!(nearest("drian", known.into_iter()), Some("drain"));
         assert_eq!(nearest("wibble", known.into_iter()), None);
         assert_eq!(nearest("data", known.into_iter()), Some("data_dir"));
-        assert_eq!(distance("kitten", "sitting"), 3);
+        assert_eq!(edit_distance("kitten", "sitting"), 3);
     }
 }

@@ -129,7 +129,7 @@ impl Entry {
     }
 
     /// Returns the attachment name for this entry.
-    pub fn attachment(self) -> String {
+    pub fn attachment_name(self) -> String {
         match self {
             Self::Key => KEY.to_owned(),
             Self::Segment { lines: 0, number } => format!("{number}.ts"),

@@ -27,13 +27,13 @@ pub fn parse_camera_id(text: &str) -> Option<DeviceId> {
 
 /// Whether [`QUERY`] finds a device.
 pub fn is_camera(attributes: &Attributes) -> bool {
-    let profile = attributes.free.get("profile");
+    let profile = attributes.free_form.get("profile");
     attributes.device_type.as_deref() == Some(PROFILE)
         || profile.is_some_and(|profile| profile == PROFILE)
 }
 
 /// Returns the `name` attribute, which camera messages never change, or else the ID.
 pub fn display_name<'a>(id: &'a str, attributes: &'a Attributes) -> &'a str {
-    let custom_name = attributes.free.get("name").map(|name| name.trim());
+    let custom_name = attributes.free_form.get("name").map(|name| name.trim());
     custom_name.filter(|name| !name.is_empty()).unwrap_or(id)
 }

@@ -120,7 +120,11 @@ mod tests {
                 changed_by: String::new(),
             };
             let channel = Channel::from_resource(&Name::parse("c").unwrap(), &resource).ok()?;
-            let names: Vec<_> = channel.cameras.iter().map(|event| event.as_str()).collect();
+            let names: Vec<_> = channel
+                .camera_events
+                .iter()
+                .map(|event| event.as_str())
+                .collect();
             Some(names.join(" "))
         };
 

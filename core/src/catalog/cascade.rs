@@ -33,8 +33,8 @@ pub fn cascading_deletes(
             let previous = catalog
                 .get(kind, name)
                 .map(|previous| User::from_resource(previous));
-            let password = previous.and_then(|previous| previous.password);
-            if password.is_some() && password != User::from_resource(resource).password {
+            let password = previous.and_then(|previous| previous.password_hash);
+            if password.is_some() && password != User::from_resource(resource).password_hash {
                 owned(&|kind| kind == Kind::Session)
             } else {
                 Vec::new()

@@ -17,7 +17,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// Marks a forced deletion in [`Conditions::differs`]. No resource reaches this revision. Release 0.2 cannot decode a new field,
+/// Marks a forced deletion in [`Conditions::if_none_match`]. No resource reaches this revision. Release 0.2 cannot decode a new field,
 /// but it ignores a condition that always holds.
 const FORCED: u64 = u64::MAX;
 
@@ -65,17 +65,20 @@ impl RevisionMatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conditions {
     /// The resource must have one of these revisions.
-    pub matches: Option<RevisionMatch>,
+    #[serde(rename = "matches")]
+    pub if_match: Option<RevisionMatch>,
     /// The resource must have none of these revisions.
-    pub differs: Option<RevisionMatch>,
+    #[serde(rename = "differs")]
+    pub if_none_match: Option<RevisionMatch>,
 }
 
 impl Conditions {
     /// The same conditions for a deletion that ignores dependents.
     #[must_use]
     pub fn forced(mut self) -> Self {
-        if let RevisionMatch::OneOf(revisions) =
-            self.differs.get_or_insert(RevisionMatch::OneOf(Vec::new()))
+        if let RevisionMatch::OneOf(revisions) = self
+            .if_none_match
+            .get_or_insert(RevisionMatch::OneOf(Vec::new()))
         {
             revisions.push(FORCED);
         }
@@ -83,7 +86,7 @@ impl Conditions {
     }
 
     pub fn is_forced(&self) -> bool {
-        matches!(&self.differs, Some(RevisionMatch::OneOf(revisions)) if revisions.contains(&FORCED))
+        matches!(&self.if_none_match, Some(RevisionMatch::OneOf(revisions)) if revisions.contains(&FORCED))
     }
 }
 
@@ -95,7 +98,8 @@ pub struct Change {
     pub verb: Verb,
     pub conditions: Conditions,
     /// The caller.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub caller: String,
 }
 
 /// The result of a change, with the catalog revision that contains it.
@@ -156,7 +160,7 @@ fn propose(
     if conflicts_with_existing(catalog, change) {
         return Err(ChangeError::Exists(kind, name.clone()));
     }
-    let is_missing = current.is_none() && change.conditions.matches.is_none();
+    let is_missing = current.is_none() && change.conditions.if_match.is_none();
     if is_missing && matches!(change.verb, Verb::Merge(_) | Verb::Delete | Verb::Revise(_)) {
         return Err(not_found());
     }
@@ -181,7 +185,7 @@ fn propose(
         Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
         Verb::Steer(control) => {
             let new_spec =
-                rollouts::spec::apply_control(catalog, kind, name, &change.by, control, now)?;
+                rollouts::spec::apply_control(catalog, kind, name, &change.caller, control, now)?;
             return decide_store(catalog, change, new_spec, revision, now);
         },
         Verb::Mirror(spec) => {
@@ -328,7 +332,7 @@ fn decide_store(
         spec,
         revision,
         changed_at: now,
-        changed_by: change.by.clone(),
+        changed_by: change.caller.clone(),
     };
     // The status has its own size limit, and stopping a rollout must work in a full catalog.
     if !matches!(change.verb, Verb::Steer(_)) {
@@ -349,8 +353,8 @@ fn has_initial_resource(catalog: &Catalog, kind: Kind) -> bool {
 
 fn check_conditions(conditions: &Conditions, current: Option<u64>) -> Result<(), ChangeError> {
     let Conditions {
-        matches: if_match,
-        differs: if_none_match,
+        if_match,
+        if_none_match,
     } = conditions;
     let is_met = if_match
         .as_ref()

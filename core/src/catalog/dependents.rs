@@ -243,7 +243,7 @@ pub(super) fn check(catalog: &Catalog, change: &Change, now: Timestamp) -> Resul
     }
 
     let mut dependents = catalog.dependents(change.kind, &change.name, now);
-    if change.by == mirror::CLOUD_AUTHOR {
+    if change.caller == mirror::CLOUD_AUTHOR {
         // The cloud has already checked its own resources.
         dependents.retain(|(kind, name)| {
             catalog

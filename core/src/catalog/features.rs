@@ -153,7 +153,7 @@ mod tests {
             name: Name::parse("n").unwrap(),
             verb,
             conditions: Conditions::default(),
-            by: "test".to_owned(),
+            caller: "test".to_owned(),
         }
     }
 

@@ -14,12 +14,12 @@ use crate::{
 /// Returns whether any certificate may have policies, by attachment or through a template or group.
 /// If not, nodes can skip the lookup. A policy stays marked until it is deleted, which is
 /// impossible while it is attached.
-pub fn may_attach(catalog: &Catalog) -> bool {
+pub fn may_attach_policies(catalog: &Catalog) -> bool {
     catalog.may_attach_count > 0 || catalog.has_group_policies()
 }
 
 /// Whether a resource is a policy that a certificate may have, or a template that gives policies to certificates.
-pub(super) fn attaches(kind: Kind, resource: &Resource) -> bool {
+pub(super) fn attaches_policies(kind: Kind, resource: &Resource) -> bool {
     if kind == Kind::Template {
         return Template::from_resource(resource).is_some_and(|template| template.has_policies());
     }
@@ -47,15 +47,21 @@ impl Catalog {
         let resource = resource.map(Arc::new);
         let entries = self.kinds.entry(kind).or_default();
         if let Some(previous) = entries.set(name, resource.clone()) {
-            self.index(kind, name, &previous, false);
+            self.update_indexes(kind, name, &previous, false);
         }
         if let Some(resource) = resource {
-            self.index(kind, name, &resource, true);
+            self.update_indexes(kind, name, &resource, true);
         }
     }
 
     /// Adds a resource to the counters and indexes, or removes it from them.
-    fn index(&mut self, kind: Kind, name: &Name, resource: &Arc<Resource>, is_added: bool) {
+    fn update_indexes(
+        &mut self,
+        kind: Kind,
+        name: &Name,
+        resource: &Arc<Resource>,
+        is_added: bool,
+    ) {
         let adjust = |counter: &mut usize, amount: usize| {
             *counter = if is_added {
                 *counter + amount
@@ -65,11 +71,14 @@ impl Catalog {
         };
         adjust(&mut self.resource_count, 1);
         adjust(&mut self.bytes, resource_bytes(name, resource));
-        adjust(&mut self.may_attach_count, attaches(kind, resource).into());
+        adjust(
+            &mut self.may_attach_count,
+            attaches_policies(kind, resource).into(),
+        );
 
         for dependency in dependencies_of(kind, name, resource) {
             let pair = (dependency, Some((kind, name.clone())));
-            self.needed_by.set(&pair, is_added.then_some(()));
+            self.required_by.set(&pair, is_added.then_some(()));
         }
 
         if kind == Kind::Group {

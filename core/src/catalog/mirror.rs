@@ -93,7 +93,7 @@ pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resourc
         name,
         verb,
         conditions: Conditions::default(),
-        by: CLOUD_AUTHOR.to_owned(),
+        caller: CLOUD_AUTHOR.to_owned(),
     }
 }
 

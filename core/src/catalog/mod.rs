@@ -32,4 +32,4 @@ pub use change::{
     Change, Conditions, Decision, Outcome, RevisionMatch, Verb, decide, user_spec_of,
 };
 pub use dependents::DEPENDENTS_MAX;
-pub use indexes::may_attach;
+pub use indexes::may_attach_policies;

@@ -59,7 +59,10 @@ pub fn encrypt_secrets(
 
     let stored_secret = |field: &str| {
         let ciphertext = old_spec.get(field)?.as_str()?;
-        cipher.decrypt(&context(kind, name, field, &old_spec), ciphertext)
+        cipher.decrypt(
+            &encryption_context(kind, name, field, &old_spec),
+            ciphertext,
+        )
     };
     let changed_destination = kind.destination_fields().into_iter().find(|field| {
         if kind.secret_fields().contains(field) {
@@ -83,7 +86,7 @@ pub fn encrypt_secrets(
                 REDACTED_SECRET.to_owned()
             },
             (Some(plaintext), _) => cipher
-                .encrypt(&context(kind, name, field, &new_spec), plaintext)
+                .encrypt(&encryption_context(kind, name, field, &new_spec), plaintext)
                 .ok_or_else(|| invalid(field, "cannot be encrypted"))?,
             (None, Some(changed_destination)) if old_spec.get(field).is_some() && !is_removed => {
                 let detail = format!(
@@ -112,7 +115,7 @@ pub fn decrypt_secrets(
         let Some(ciphertext) = spec.get(field).and_then(Json::as_str) else {
             continue;
         };
-        let plaintext = cipher.decrypt(&context(kind, name, field, &spec), ciphertext);
+        let plaintext = cipher.decrypt(&encryption_context(kind, name, field, &spec), ciphertext);
         spec.insert(field, Json::Text(plaintext.ok_or(*field)?.into()));
     }
 
@@ -132,7 +135,7 @@ fn supplied_secret<'a>(supplied: &'a JsonObject, field: &str) -> Option<&'a str>
 
 /// Builds the context that a ciphertext is bound to. It is part of the storage format, so only
 /// fields that are set count, which lets later releases add fields.
-fn context(kind: Kind, name: &Name, field: &str, spec: &JsonObject) -> String {
+fn encryption_context(kind: Kind, name: &Name, field: &str, spec: &JsonObject) -> String {
     let mut destination = JsonObject::default();
     let fields = kind.destination_fields().into_iter();
     for field in fields.filter(|field| !kind.secret_fields().contains(field)) {

@@ -26,8 +26,14 @@ pub(super) fn attach(
     now: Timestamp,
 ) -> Result<(), ChangeError> {
     if change.kind == Kind::Rollout {
-        let status =
-            rollouts::spec::status(catalog, &change.name, &change.by, new_spec, revision, now)?;
+        let status = rollouts::spec::status(
+            catalog,
+            &change.name,
+            &change.caller,
+            new_spec,
+            revision,
+            now,
+        )?;
         new_spec.insert(STATUS_FIELD, status);
     } else if change.kind == Kind::Sink {
         let current = catalog.get(change.kind, &change.name);

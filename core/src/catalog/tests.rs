@@ -26,7 +26,7 @@ fn change(kind: Kind, of: &str, verb: Verb) -> Change {
         name: name(of),
         verb,
         conditions: Conditions::default(),
-        by: "test".to_owned(),
+        caller: "test".to_owned(),
     }
 }
 
@@ -90,7 +90,7 @@ fn a_resource_is_created_replaced_merged_and_deleted() {
 fn preconditions_check_the_revision() {
     let mut world = Fixture::default();
     let mut request = change(Kind::Group, "doors", Verb::Replace("{}".to_owned()));
-    request.conditions.matches = Some(RevisionMatch::Any);
+    request.conditions.if_match = Some(RevisionMatch::Any);
     let absent = Err(ChangeError::Condition { current: None });
     assert_eq!(world.decide(&request), absent);
     request.verb = Verb::Delete;
@@ -98,14 +98,14 @@ fn preconditions_check_the_revision() {
 
     world.put(Kind::Group, "doors", "{}").unwrap();
     request.verb = Verb::Replace(r#"{"description":"all"}"#.to_owned());
-    request.conditions.matches = Some(RevisionMatch::OneOf(vec![7, 1]));
+    request.conditions.if_match = Some(RevisionMatch::OneOf(vec![7, 1]));
     world.decide(&request).unwrap();
     let stale = Err(ChangeError::Condition { current: Some(2) });
     assert_eq!(world.decide(&request), stale);
 
     request.conditions = Conditions {
-        matches: None,
-        differs: Some(RevisionMatch::Any),
+        if_match: None,
+        if_none_match: Some(RevisionMatch::Any),
     };
     assert_eq!(world.decide(&request), stale);
 }

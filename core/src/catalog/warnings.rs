@@ -36,7 +36,7 @@ impl Catalog {
                 "Name an existing stream in `streams`, set `topics`, or use it"
             },
         };
-        (!self.feeds(name, &sink)).then(|| {
+        (!self.sink_has_input(name, &sink)).then(|| {
             format!("The sink has no input, so it delivers nothing. {remedy} in an action of an enabled rule.")
         })
     }
@@ -55,7 +55,7 @@ impl Catalog {
             .map_err(|cause| format!("the sink `{name}` cannot deliver the result: {cause}"))
     }
 
-    fn feeds(&self, name: &Name, sink: &Sink) -> bool {
+    fn sink_has_input(&self, name: &Name, sink: &Sink) -> bool {
         let is_enabled = |kind: Kind, source: &Name| {
             self.get(kind, source)
                 .is_none_or(|resource| resource.fields().get("disabled") != Some(&Json::Bool(true)))

@@ -65,7 +65,7 @@ impl Certificate {
     }
 
     /// Returns the warning to send, unless it was already sent.
-    pub fn warning(&self, now: Timestamp) -> Option<ExpiryWindow> {
+    pub fn due_warning(&self, now: Timestamp) -> Option<ExpiryWindow> {
         let window = self.expiry_window(now);
         window.filter(|_| window > self.warned)
     }

@@ -18,9 +18,11 @@ pub struct Filter {
     pub issuer: Option<CertificateId>,
     pub device: Option<DeviceId>,
     /// Expires at or after this time.
-    pub ends_from: Option<Timestamp>,
+    #[serde(rename = "ends_from")]
+    pub expires_from: Option<Timestamp>,
     /// Expires before this time.
-    pub ends_before: Option<Timestamp>,
+    #[serde(rename = "ends_before")]
+    pub expires_before: Option<Timestamp>,
     /// Has this policy.
     pub policy: Option<Name>,
 }
@@ -31,8 +33,8 @@ impl Filter {
         (self.statuses.is_empty() || self.statuses.contains(&certificate.status))
             && (self.issuer.is_none() || self.issuer == certificate.issuer)
             && (self.device.as_ref()).is_none_or(|device| certificate.is_attached_to(device))
-            && self.ends_from.is_none_or(|from| expires_at >= from)
-            && self.ends_before.is_none_or(|before| expires_at < before)
+            && self.expires_from.is_none_or(|from| expires_at >= from)
+            && self.expires_before.is_none_or(|before| expires_at < before)
             && (self.policy.as_ref()).is_none_or(|policy| certificate.policies.contains(policy))
     }
 }

@@ -42,4 +42,4 @@ pub use revocations::{
     PresentedCertificate, REVOCATION_UPDATES_MAX, RevocationReason, RevocationUpdate, Revocations,
 };
 pub use status::{Status, StatusError};
-pub use validity::{DEFAULT_VALIDITY, LONG_VALIDITY, parse_validity, shortened_validity};
+pub use validity::{DEFAULT_VALIDITY, LONG_VALIDITY, parse_validity, shortened_validity_warning};

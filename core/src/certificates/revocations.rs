@@ -104,7 +104,7 @@ impl fmt::Display for RevocationReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ban {
     issued_before: Timestamp,
-    until: Timestamp,
+    expires_at: Timestamp,
 }
 
 /// The revoked certificates and banned devices.
@@ -114,8 +114,8 @@ pub struct Revocations {
     certificates: BTreeMap<CertificateId, u32>,
     devices: BTreeMap<DeviceId, Ban>,
 
-    applied: usize,
-    recent: VecDeque<RevocationUpdate>,
+    applied_count: usize,
+    recent_updates: VecDeque<RevocationUpdate>,
 }
 
 impl Revocations {
@@ -153,7 +153,7 @@ impl Revocations {
                 admission.into_iter().collect()
             },
             RevocationUpdate::AdmitDevice { device, .. } => {
-                let until = self.devices.get(&device).map(|ban| ban.until);
+                let until = self.devices.get(&device).map(|ban| ban.expires_at);
                 let admission = until.map(|until| RevocationUpdate::AdmitDevice { device, until });
                 admission.into_iter().collect()
             },
@@ -164,13 +164,13 @@ impl Revocations {
             } => {
                 let ban = Ban {
                     issued_before,
-                    until,
+                    expires_at: until,
                 };
                 match self.devices.get(device) {
                     Some(existing) if *existing == ban => Vec::new(),
                     Some(existing) => {
                         let device = device.clone();
-                        let until = existing.until;
+                        let until = existing.expires_at;
                         vec![RevocationUpdate::AdmitDevice { device, until }, update]
                     },
                     None => vec![update],
@@ -182,18 +182,18 @@ impl Revocations {
     /// Returns the updates after `cursor`, and advances it. Returns `None` if some are no longer remembered.
     pub fn updates_after(&self, cursor: &mut usize) -> Option<Vec<RevocationUpdate>> {
         let count = self
-            .applied
-            .checked_sub(std::mem::replace(cursor, self.applied))?;
-        let first = self.recent.len().checked_sub(count)?;
-        Some(self.recent.range(first..).cloned().collect())
+            .applied_count
+            .checked_sub(std::mem::replace(cursor, self.applied_count))?;
+        let first = self.recent_updates.len().checked_sub(count)?;
+        Some(self.recent_updates.range(first..).cloned().collect())
     }
 
     pub fn apply(&mut self, update: RevocationUpdate) {
-        if self.recent.len() >= RECENT_MAX {
-            self.recent.pop_front();
+        if self.recent_updates.len() >= RECENT_MAX {
+            self.recent_updates.pop_front();
         }
-        self.recent.push_back(update.clone());
-        self.applied += 1;
+        self.recent_updates.push_back(update.clone());
+        self.applied_count += 1;
 
         match update {
             RevocationUpdate::Refuse { id, until } => {
@@ -210,7 +210,7 @@ impl Revocations {
                     device,
                     Ban {
                         issued_before,
-                        until,
+                        expires_at: until,
                     },
                 );
             },
@@ -223,7 +223,7 @@ impl Revocations {
     /// Returns the issuance cutoff and the end of a device's ban.
     pub fn ban(&self, device: &DeviceId) -> Option<(Timestamp, Timestamp)> {
         let ban = self.devices.get(device)?;
-        Some((ban.issued_before, ban.until))
+        Some((ban.issued_before, ban.expires_at))
     }
 
     /// Returns whether a certificate is individually revoked.
@@ -239,7 +239,9 @@ impl Revocations {
     }
 
     pub fn is_device_banned(&self, device: &DeviceId, now: Timestamp) -> bool {
-        self.devices.get(device).is_some_and(|ban| now < ban.until)
+        self.devices
+            .get(device)
+            .is_some_and(|ban| now < ban.expires_at)
     }
 
     /// Returns the reason to reject a certificate, if any.
@@ -255,19 +257,20 @@ impl Revocations {
         // Undo the backdating to get the issuance time, and compare whole seconds.
         let issued_at = presented.not_before + BACKDATE_MAX;
         let is_old = issued_at.seconds() < ban.issued_before.seconds();
-        (is_old && now < ban.until).then_some(RevocationReason::Device(ban.issued_before))
+        (is_old && now < ban.expires_at).then_some(RevocationReason::Device(ban.issued_before))
     }
 
     /// Removes expired entries.
     pub fn prune(&mut self, now: Timestamp) {
         self.certificates
             .retain(|_, until| !has_expired(timestamp_from_seconds(*until), now));
-        self.devices.retain(|_, ban| !has_expired(ban.until, now));
+        self.devices
+            .retain(|_, ban| !has_expired(ban.expires_at, now));
     }
 }
 
-fn has_expired(until: Timestamp, now: Timestamp) -> bool {
-    until + CLOCK_SKEW_MARGIN <= now
+fn has_expired(expires_at: Timestamp, now: Timestamp) -> bool {
+    expires_at + CLOCK_SKEW_MARGIN <= now
 }
 
 /// Rounds up to Unix seconds, saturating at `u32::MAX`.

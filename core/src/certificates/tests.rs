@@ -171,7 +171,7 @@ fn expiry_warnings_are_sent_at_thirty_and_seven_days() {
         let mut record = record.clone();
         let (mut warnings, start) = (Vec::new(), record.not_before);
         for day in 0..400 {
-            if let Some(window) = record.warning(start + day * DAY) {
+            if let Some(window) = record.due_warning(start + day * DAY) {
                 warnings.push((day, window));
                 record.warned = Some(window);
             }
@@ -231,8 +231,8 @@ fn every_condition_of_a_filter_has_to_hold() {
         statuses: vec![Status::Active, Status::Inactive],
         issuer: None,
         device: Some(device(1)),
-        ends_from: Some(end),
-        ends_before: Some(end + DAY),
+        expires_from: Some(end),
+        expires_before: Some(end + DAY),
         policy: Some(policy("b")),
     };
     assert!(all.matches(&certificate) && Filter::default().matches(&certificate));
@@ -250,11 +250,11 @@ fn every_condition_of_a_filter_has_to_hold() {
             ..all.clone()
         },
         Filter {
-            ends_from: Some(end + DAY),
+            expires_from: Some(end + DAY),
             ..all.clone()
         },
         Filter {
-            ends_before: Some(end),
+            expires_before: Some(end),
             ..all.clone()
         },
         Filter {

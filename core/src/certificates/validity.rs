@@ -31,7 +31,7 @@ pub fn parse_validity(text: &str) -> Result<Duration, String> {
 }
 
 /// Returns a warning if the CA expires before a certificate that is issued now would.
-pub fn shortened_validity(
+pub fn shortened_validity_warning(
     validity: Duration,
     now: Timestamp,
     ca_expiry: Timestamp,
@@ -57,7 +57,7 @@ mod tests {
         let now = Timestamp::from_millis(1_790_000_000_000);
         let hour = Duration::from_hours(1);
         let warns = |validity, remaining: Duration| {
-            shortened_validity(validity, now, now + remaining).is_some()
+            shortened_validity_warning(validity, now, now + remaining).is_some()
         };
         assert!(!warns(YEAR, LONG_VALIDITY));
         assert!(!warns(LONG_VALIDITY + hour, LONG_VALIDITY));

@@ -96,7 +96,7 @@ impl Author {
             Input::Disconnect(disconnect) => (disconnect.reason
                 == DisconnectReason::ClientInitiated)
                 .then(|| Self::client(client, kind)),
-            Input::Heartbeat(_) | Input::Announced(_) | Input::Heard { .. } => {
+            Input::Heartbeat(_) | Input::Announced(_) | Input::Activity { .. } => {
                 Some(Self::client(client, kind))
             },
             Input::Shadow { request, .. } => Self::rule(&request.origin)

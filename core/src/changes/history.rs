@@ -41,7 +41,8 @@ pub struct History {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     version: u64,
-    undo: String,
+    #[serde(rename = "undo")]
+    undo_patch: String,
     pub edit: Edit,
     pub is_deletion: bool,
     pub progress: Progress,
@@ -195,7 +196,7 @@ impl History {
         self.desired = desired_json(after).map(str::to_owned);
         self.entries.push_front(Entry {
             version: after.version(),
-            undo: Json::Object(difference(&values(after), &values(before))).to_text(),
+            undo_patch: Json::Object(difference(&values(after), &values(before))).to_text(),
             edit,
             is_deletion: !after.exists(),
             progress: new_values(before, after).map_or(Progress::NotExpected, Progress::Pending),
@@ -234,13 +235,14 @@ impl History {
         })?;
 
         let undo = |state: JsonObject, entry: &Entry| {
-            apply_merge_patch(&state, &members(&entry.undo).unwrap_or_default())
+            apply_merge_patch(&state, &members(&entry.undo_patch).unwrap_or_default())
         };
         let latest = members(self.desired.as_deref().unwrap_or("{}")).ok()?;
         let after = entries.iter().take(index).fold(latest, undo);
         let before = entries.iter().skip(index).take(2).fold(after.clone(), undo);
 
-        self.entries.get_mut(index)?.undo = Json::Object(difference(&after, &before)).to_text();
+        self.entries.get_mut(index)?.undo_patch =
+            Json::Object(difference(&after, &before)).to_text();
         self.entries.remove(index + 1).map(drop)
     }
 
@@ -282,7 +284,7 @@ impl History {
         let mut revisions = Vec::with_capacity(self.entries.len() + 1);
 
         for entry in self.entries {
-            let before = apply_merge_patch(&desired, &parse(&entry.undo));
+            let before = apply_merge_patch(&desired, &parse(&entry.undo_patch));
             revisions.push(Revision {
                 version: entry.version,
                 changes: field_changes(&before, &desired),
@@ -327,10 +329,16 @@ impl Entry {
         let attributes: usize = self
             .registration
             .iter()
-            .flat_map(|device| device.attributes.tags.iter().chain(&device.attributes.free))
+            .flat_map(|device| {
+                device
+                    .attributes
+                    .tags
+                    .iter()
+                    .chain(&device.attributes.free_form)
+            })
             .map(|(name, value)| name.len() + value.len())
             .sum();
-        self.undo.len()
+        self.undo_patch.len()
             + attributes
             + self.pending_values().map_or(0, str::len)
             + warning.map_or(0, |warning| warning.pointer.len())

@@ -91,7 +91,7 @@ impl Change {
                     stored: without_timestamps(stored),
                 }),
                 RecordWrite::Record(next) => {
-                    if std::mem::take(&mut needs_record) || next.has_other_presence(before) {
+                    if std::mem::take(&mut needs_record) || next.presence_differs_from(before) {
                         visit(Self::Presence {
                             presence: next.presence,
                             reason: next.reason,
@@ -99,7 +99,7 @@ impl Change {
                             is_flapping: next.is_flapping(now, flapping),
                         });
                     }
-                    Self::of_attributes(before, next)
+                    Self::from_attribute_edit(before, next)
                 },
                 RecordWrite::RemoveRecord => before.map(|before| Self::Deleted {
                     previous: Registration::boxed(before),
@@ -114,7 +114,7 @@ impl Change {
         }
     }
 
-    fn of_attributes(before: Option<&DeviceRecord>, next: &DeviceRecord) -> Option<Self> {
+    fn from_attribute_edit(before: Option<&DeviceRecord>, next: &DeviceRecord) -> Option<Self> {
         let is_edited = match before {
             Some(before) => before.revision != next.revision,
             None => next.listed || !next.attributes.is_blank(),
@@ -131,7 +131,7 @@ impl Change {
 fn without_timestamps(stored: &StoredShadow) -> StoredShadow {
     let strip = |section: &StoredSection| StoredSection {
         state: section.state.clone(),
-        stamps: Vec::new(),
+        timestamps: Vec::new(),
     };
     StoredShadow {
         document: stored.document.as_ref().map(|document| StoredDocument {

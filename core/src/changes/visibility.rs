@@ -30,7 +30,7 @@ impl ReadScope {
             || matches!(self.devices, AccessScope::Devices(_))
     }
 
-    /// Whether the log records each time that a device enters or leaves the scope. [`Self::view`] requires it.
+    /// Whether the log records each time that a device enters or leaves the scope. [`Self::visible_record`] requires it.
     pub fn is_replayable(&self) -> bool {
         ![&self.shadows, &self.devices].into_iter().any(|scope| {
             matches!(scope, AccessScope::Devices(selector) if selector.depends_on_device_state())
@@ -45,7 +45,7 @@ impl ReadScope {
     ///
     /// The device must be in the scope now and at the commit. A later edit therefore hides a change of
     /// a shadow or of presence. The reader gets that edit, and fetches the device again.
-    pub fn view(
+    pub fn visible_record(
         &self,
         mut record: ChangeRecord,
         current: Option<&DeviceRecord>,

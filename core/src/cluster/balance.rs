@@ -27,7 +27,7 @@ pub struct RebalanceStep {
 impl ConnectionCounts {
     /// Returns how many connections must move. Zero if all gateways are within the tolerance.
     pub fn surplus(&self) -> u64 {
-        let share = self.share();
+        let share = self.fair_share();
         let tolerance = (share / TOLERANCE_DIVISOR).max(1);
         if self
             .0
@@ -45,7 +45,7 @@ impl ConnectionCounts {
 
     /// Plans a step that disconnects at most `rate` clients per second in the whole cluster.
     pub fn step(&self, rate: NonZeroU32) -> RebalanceStep {
-        let share = self.share();
+        let share = self.fair_share();
         let mut surplus = self.surplus();
         let mut budget = surplus.min(u64::from(rate.get()) * STEP_SECONDS_MAX);
         let mut step = RebalanceStep {
@@ -72,7 +72,7 @@ impl ConnectionCounts {
     }
 
     /// The mean, rounded up.
-    fn share(&self) -> u64 {
+    fn fair_share(&self) -> u64 {
         let total: u64 = self.0.values().sum();
         total.div_ceil(self.0.len().max(1) as u64)
     }

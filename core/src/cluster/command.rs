@@ -33,7 +33,8 @@ pub struct Init {
     pub cluster: ClusterId,
     pub shards: u16,
     /// The CA that issues node certificates.
-    pub authority: ClusterCa,
+    #[serde(rename = "authority")]
+    pub ca: ClusterCa,
     /// The first gossip encryption key.
     pub gossip_key: Secret,
     /// The ID of the first node: 1, or the existing ID of a formerly standalone node.

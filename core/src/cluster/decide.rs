@@ -133,12 +133,12 @@ fn decide_simple(
             &[NodeState::Draining, NodeState::Drained, NodeState::Leaving],
             NodeState::Active,
         ),
-        Command::Drained { node } => drained(map, *node),
+        Command::Drained { node } => finish_drain(map, *node),
         Command::Remove { node, force } => remove(map, *node, *force, now),
         Command::HandedOver {
             node,
             heir: successor,
-        } => handed_over(map, *node, *successor, now),
+        } => finish_handover(map, *node, *successor, now),
         Command::Assign {
             shard,
             replicas,
@@ -166,7 +166,7 @@ fn decide_simple(
     }
 }
 
-fn drained(map: &ClusterMap, node: NodeId) -> Result<Vec<Row>, ClusterCommandError> {
+fn finish_drain(map: &ClusterMap, node: NodeId) -> Result<Vec<Row>, ClusterCommandError> {
     if member(map, node)?.state != NodeState::Leaving {
         return transition_node(map, node, &[NodeState::Draining], NodeState::Drained);
     }
@@ -301,15 +301,15 @@ pub(super) fn remove(
         rows.push(Row::Departure(
             id,
             Departure {
-                at: now,
-                heir: None,
+                removed_at: now,
+                successor: None,
             },
         ));
     }
     Ok(rows)
 }
 
-fn handed_over(
+fn finish_handover(
     map: &ClusterMap,
     id: NodeId,
     successor_id: NodeId,
@@ -330,8 +330,8 @@ fn handed_over(
     rows.push(Row::Departure(
         id,
         Departure {
-            at: now,
-            heir: successor_id,
+            removed_at: now,
+            successor: successor_id,
         },
     ));
     Ok(rows)
@@ -347,7 +347,7 @@ fn mark_removed(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, ClusterCommand
     let mut rows = update_node(map, id, |node| node.state = NodeState::Removed)?;
     // An admitted node that never started must not rejoin with its old token.
     let tokens = map.tokens.iter();
-    let used_tokens = tokens.filter(|(_, token)| token.used.is_some_and(|used| used.node == id));
+    let used_tokens = tokens.filter(|(_, token)| token.used_by.is_some_and(|used| used.node == id));
     rows.extend(used_tokens.map(|(hash, _)| Row::Token(*hash, None)));
     Ok(rows)
 }

@@ -8,9 +8,11 @@ use crate::{ids::NodeId, time::Timestamp};
 /// The record of a node's removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub removed_at: Timestamp,
     /// The node that received its history. `None` after a forced removal, which loses the data.
-    pub heir: Option<NodeId>,
+    #[serde(rename = "heir")]
+    pub successor: Option<NodeId>,
 }
 
 impl ClusterMap {
@@ -25,7 +27,7 @@ impl ClusterMap {
         let mut node = origin;
         // An heir is removed later than its predecessor, so the chain has no cycle.
         while self.is_removed(node) {
-            node = self.departures.get(&node)?.heir?;
+            node = self.departures.get(&node)?.successor?;
         }
         Some(node)
     }
@@ -33,7 +35,8 @@ impl ClusterMap {
     /// Lists the nodes that recorded history after `since`, and whose history is lost.
     pub fn lost_histories(&self, since: Timestamp) -> impl Iterator<Item = NodeId> {
         self.departures.iter().filter_map(move |(id, departure)| {
-            let has_recorded = self.nodes.get(id)?.profile.roles.shards && departure.at > since;
+            let has_recorded =
+                self.nodes.get(id)?.profile.roles.shards && departure.removed_at > since;
             (has_recorded && self.history_holder(*id).is_none()).then_some(*id)
         })
     }

@@ -59,7 +59,7 @@ pub(super) fn init(
 
     let mut rows = vec![
         Row::Identity(identity),
-        Row::Authority(init.authority.clone()),
+        Row::Authority(init.ca.clone()),
         Row::Node(init.node, node),
         Row::GossipKey(counters.next_key, Some(key)),
     ];
@@ -104,7 +104,7 @@ pub(super) fn create_token(
         });
     }
 
-    let is_expired = |token: &Token| token.expires <= now;
+    let is_expired = |token: &Token| token.expires_at <= now;
     let valid_count = map
         .tokens
         .values()
@@ -118,8 +118,8 @@ pub(super) fn create_token(
     }
 
     let token = Token {
-        expires: now + validity,
-        used: None,
+        expires_at: now + validity,
+        used_by: None,
     };
     let mut rows = vec![Row::Token(hash, Some(token))];
     let expired = map.tokens.iter().filter(|(_, token)| is_expired(token));
@@ -138,12 +138,12 @@ pub(super) fn admit(
 ) -> Result<(Vec<Row>, Outcome), ClusterCommandError> {
     let (hash, key) = proof;
     let token = map.tokens.get(&hash).ok_or(ClusterCommandError::Token)?;
-    if token.expires <= now {
+    if token.expires_at <= now {
         return Err(ClusterCommandError::Token);
     }
-    if let Some(usage) = token.used {
+    if let Some(usage) = token.used_by {
         // A retry with the same key gets the same ID. Any other key is rejected.
-        return if usage.key == key && !map.is_removed(usage.node) {
+        return if usage.key_hash == key && !map.is_removed(usage.node) {
             Ok((Vec::new(), Outcome::Admitted(usage.node)))
         } else {
             Err(ClusterCommandError::Token)
@@ -152,7 +152,10 @@ pub(super) fn admit(
 
     let (id, node_row) = add_node(map, profile, now, counters)?;
     let usage = Token {
-        used: Some(TokenUse { key, node: id }),
+        used_by: Some(TokenUse {
+            key_hash: key,
+            node: id,
+        }),
         ..*token
     };
     let rows = vec![node_row, Row::Token(hash, Some(usage))];

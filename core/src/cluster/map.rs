@@ -100,8 +100,10 @@ pub type TokenHash = [u8; 32];
 /// A join token, without its secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    pub expires: Timestamp,
-    pub used: Option<TokenUse>,
+    #[serde(rename = "expires")]
+    pub expires_at: Timestamp,
+    #[serde(rename = "used")]
+    pub used_by: Option<TokenUse>,
 }
 
 /// The node that used a token. The same key can retry, because the first response may have been
@@ -109,7 +111,8 @@ pub struct Token {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenUse {
     /// SHA-256 of the node's public key.
-    pub key: [u8; 32],
+    #[serde(rename = "key")]
+    pub key_hash: [u8; 32],
     pub node: NodeId,
 }
 
@@ -119,7 +122,8 @@ pub struct NameHolder {
     pub node: NodeId,
     /// SHA-256 of the public key with which the node was admitted under this name. The same key can
     /// retry.
-    pub key: Option<[u8; 32]>,
+    #[serde(rename = "key")]
+    pub key_hash: Option<[u8; 32]>,
 }
 
 /// A gossip encryption key.
@@ -230,13 +234,15 @@ impl ClusterMap {
             Row::Replicas(count) => self.replicas = Some(count),
             Row::Repairs(repairs) => self.repairs = repairs,
             Row::Authority(ca) => self.ca = Some(ca),
-            Row::Node(id, node) => put(&mut self.nodes, id, Some(node)),
-            Row::Shard(id, shard) => put(&mut self.shards, id, Some(shard)),
-            Row::Token(hash, token) => put(&mut self.tokens, hash, token),
-            Row::GossipKey(id, key) => put(&mut self.gossip_keys, id, key),
-            Row::Request(index, request) => put(&mut self.requests, index, request),
-            Row::Name(name, holder) => put(&mut self.names, name, holder),
-            Row::Departure(id, departure) => put(&mut self.departures, id, Some(departure)),
+            Row::Node(id, node) => set_or_remove(&mut self.nodes, id, Some(node)),
+            Row::Shard(id, shard) => set_or_remove(&mut self.shards, id, Some(shard)),
+            Row::Token(hash, token) => set_or_remove(&mut self.tokens, hash, token),
+            Row::GossipKey(id, key) => set_or_remove(&mut self.gossip_keys, id, key),
+            Row::Request(index, request) => set_or_remove(&mut self.requests, index, request),
+            Row::Name(name, holder) => set_or_remove(&mut self.names, name, holder),
+            Row::Departure(id, departure) => {
+                set_or_remove(&mut self.departures, id, Some(departure));
+            },
         }
     }
 
@@ -294,7 +300,7 @@ impl ClusterMap {
     }
 }
 
-fn put<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+fn set_or_remove<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => drop(map.insert(key, value)),
         None => drop(map.remove(&key)),

@@ -33,7 +33,7 @@ pub(super) fn admit(
     let is_retry = map
         .names
         .get(name)
-        .is_some_and(|holder| holder.key == Some(key));
+        .is_some_and(|holder| holder.key_hash == Some(key));
     let mut rows = match map.member_named(name) {
         Some(node) if is_retry => return Ok((Vec::new(), Outcome::Admitted(node))),
         Some(node) => remove(map, node, true, now)?,
@@ -49,7 +49,13 @@ pub(super) fn admit(
     let key = Some(key);
     rows.extend([
         row,
-        Row::Name(name.to_owned(), Some(NameHolder { node, key })),
+        Row::Name(
+            name.to_owned(),
+            Some(NameHolder {
+                node,
+                key_hash: key,
+            }),
+        ),
     ]);
     Ok((rows, Outcome::Admitted(node)))
 }
@@ -73,7 +79,10 @@ pub(super) fn set(
         .collect();
     rows.push(Row::Name(
         name.to_owned(),
-        Some(NameHolder { node, key: None }),
+        Some(NameHolder {
+            node,
+            key_hash: None,
+        }),
     ));
     Ok(rows)
 }

@@ -58,7 +58,7 @@ pub fn recover_cluster(
         }
         Row::Node(*id, node)
     }));
-    rows.extend(lost_nodes(map, params).chain(cancel_rebuilds(map)));
+    rows.extend(departure_rows(map, params).chain(cancel_rebuilds(map)));
 
     rows.extend(map.shards.iter().map(|(shard, row)| {
         let assignment = Assignment {
@@ -96,7 +96,7 @@ fn cancel_rebuilds(map: &ClusterMap) -> Option<Row> {
 }
 
 /// Records that the data of the other members is lost.
-fn lost_nodes(map: &ClusterMap, params: &RecoveryParams) -> impl Iterator<Item = Row> {
+fn departure_rows(map: &ClusterMap, params: &RecoveryParams) -> impl Iterator<Item = Row> {
     let at = params.now;
     let successor = None;
     let others = map
@@ -106,8 +106,8 @@ fn lost_nodes(map: &ClusterMap, params: &RecoveryParams) -> impl Iterator<Item =
         Row::Departure(
             id,
             Departure {
-                at,
-                heir: successor,
+                removed_at: at,
+                successor,
             },
         )
     })

@@ -87,7 +87,8 @@ pub enum ReplicaState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLog {
     /// Term, leader and index of the last entry, which is the order of Raft's election rule.
-    pub last: Option<(u64, NodeId, u64)>,
+    #[serde(rename = "last")]
+    pub last_log_id: Option<(u64, NodeId, u64)>,
     /// One set, or two during joint consensus.
     pub voters: Vec<BTreeSet<NodeId>>,
     pub may_vote: bool,
@@ -104,11 +105,13 @@ pub struct Survey {
 /// A repair that is ready to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairPlan {
-    pub lost: BTreeSet<NodeId>,
+    #[serde(rename = "lost")]
+    pub lost_nodes: BTreeSet<NodeId>,
     /// The nodes whose replicas were compared.
     pub survivors: BTreeSet<NodeId>,
     /// The [`Repairs::count`] that the plan is based on.
-    pub count: u32,
+    #[serde(rename = "count")]
+    pub repair_count: u32,
     pub shards: BTreeMap<ShardId, Rebuild>,
     /// The unavailable shards that this plan does not change.
     pub skipped: BTreeMap<ShardId, SkipReason>,
@@ -189,9 +192,9 @@ pub fn plan_repair(
     }
 
     let mut plan = RepairPlan {
-        lost: lost.clone(),
+        lost_nodes: lost.clone(),
         survivors,
-        count: map.repairs.count,
+        repair_count: map.repairs.count,
         shards: BTreeMap::new(),
         skipped: BTreeMap::new(),
     };
@@ -238,7 +241,7 @@ fn has_quorum(shard: ShardId, surveys: &BTreeMap<NodeId, Survey>) -> bool {
     replicas.iter().any(|(node, candidate)| {
         let supports = |voter: &&NodeId| {
             replicas.get(voter).is_some_and(|log| {
-                candidate.is_owner || (log.may_vote && log.last <= candidate.last)
+                candidate.is_owner || (log.may_vote && log.last_log_id <= candidate.last_log_id)
             })
         };
         let is_quorum =
@@ -270,7 +273,7 @@ fn choose_source(
 ) -> Result<Rebuild, SkipReason> {
     let best = running_replicas(shard, surveys)
         .into_iter()
-        .filter_map(|(node, log)| Some((log.last?, log.is_voter(node), node)))
+        .filter_map(|(node, log)| Some((log.last_log_id?, log.is_voter(node), node)))
         .max();
     if surveys
         .values()
@@ -330,8 +333,8 @@ pub(super) fn begin(
     plan: &RepairPlan,
     now: Timestamp,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    let (remaining, mut rows) = remove_all(map, &plan.lost, now)?;
-    let is_current = plan.count == map.repairs.count
+    let (remaining, mut rows) = remove_all(map, &plan.lost_nodes, now)?;
+    let is_current = plan.repair_count == map.repairs.count
         && remaining
             .replica_holders()
             .eq(plan.survivors.iter().copied())

@@ -34,7 +34,7 @@ fn init_command(node: u64) -> Command {
     Command::Init(Box::new(Init {
         cluster: ClusterId(0xabc),
         shards: 4,
-        authority: ClusterCa {
+        ca: ClusterCa {
             certificate: vec![1],
             key: Secret::new(b"the key".to_vec()),
         },

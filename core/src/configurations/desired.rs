@@ -61,11 +61,11 @@ impl EffectiveConfig {
         let is_older = shadow
             .label()
             .is_some_and(|label| self.version < label.version);
-        self.issued == hash
+        self.issued_hash == hash
             || shadow
                 .reported_label()
                 .is_some_and(|label| label.hash == hash)
-            || (is_older && self.issued.is_some())
+            || (is_older && self.issued_hash.is_some())
     }
 }
 
@@ -77,7 +77,7 @@ fn is_ambiguous(shadow: &ConfigShadow, config: &EffectiveConfig) -> bool {
         hash: None,
     });
     let is_same = |label: Option<Label>| label.is_some_and(|label| label.version == config.version);
-    match config.issued {
+    match config.issued_hash {
         Some(hash) => hash != content_hash(&config.body) || shadow.label() == unmarked,
         None => is_same(shadow.label()) || is_same(shadow.reported_label()),
     }

@@ -25,7 +25,7 @@ pub fn has_no_overrides(attributes: &Attributes) -> bool {
         STAGED_ATTRIBUTE,
     ]
     .iter()
-    .all(|name| !attributes.free.contains_key(*name))
+    .all(|name| !attributes.free_form.contains_key(*name))
 }
 
 /// Splits at spaces and commas.
@@ -35,7 +35,10 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 pub(super) fn is_excluded(attributes: &Attributes, name: &Name) -> bool {
-    let excluded = attributes.free.get(EXCLUDE_ATTRIBUTE).map(String::as_str);
+    let excluded = attributes
+        .free_form
+        .get(EXCLUDE_ATTRIBUTE)
+        .map(String::as_str);
     let mut excluded = words(excluded.unwrap_or_default());
     excluded.any(|entry| entry == "*" || entry == name.as_str())
 }
@@ -43,7 +46,7 @@ pub(super) fn is_excluded(attributes: &Attributes, name: &Name) -> bool {
 pub(super) fn device_patch(
     attributes: &Attributes,
 ) -> Result<Option<JsonObject>, EffectiveConfigError> {
-    let Some(text) = attributes.free.get(PATCH_ATTRIBUTE) else {
+    let Some(text) = attributes.free_form.get(PATCH_ATTRIBUTE) else {
         return Ok(None);
     };
     let patch = json::members(text)
@@ -63,7 +66,7 @@ impl<'a> Pins<'a> {
     pub(super) fn from_attributes(
         attributes: &'a Attributes,
     ) -> Result<Self, EffectiveConfigError> {
-        let pins = attributes.free.get(PIN_ATTRIBUTE).map(String::as_str);
+        let pins = attributes.free_form.get(PIN_ATTRIBUTE).map(String::as_str);
         let pins = words(pins.unwrap_or_default()).map(|entry| {
             let (name, version) = match entry.rsplit_once('/') {
                 Some((name, version)) => (Some(name), version),

@@ -35,7 +35,7 @@ pub struct EffectiveConfig {
     /// The origin of each value, by JSON pointer.
     pub origins: BTreeMap<String, Origin>,
     /// The hash of the content previously sent to the device under this version.
-    pub issued: Option<u32>,
+    pub issued_hash: Option<u32>,
 }
 
 /// The effective configuration cannot be built. The device keeps its current one.
@@ -195,13 +195,13 @@ impl ConfigPlan {
             version,
             body: fields,
             origins,
-            issued: attributes.derived.issued.get(&version).copied(),
+            issued_hash: attributes.derived.issued_hashes.get(&version).copied(),
         }))
     }
 
     /// Returns a configuration if a rollout may choose its version for this device, or else the
     /// reason.
-    pub(crate) fn stageable(
+    pub(crate) fn stageable_configuration(
         &self,
         attributes: &Attributes,
         name: &Name,

@@ -78,7 +78,7 @@ fn effective_config(body: JsonObject, minor: u64) -> EffectiveConfig {
         version: Version::from_number(1_000_000 + minor).expect("a version"),
         body,
         origins: std::collections::BTreeMap::new(),
-        issued: None,
+        issued_hash: None,
     }
 }
 

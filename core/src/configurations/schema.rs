@@ -36,13 +36,13 @@ impl SchemaError {
         }
     }
 
-    fn below(mut self, pointer: &str) -> Self {
+    fn prefixed_with(mut self, pointer: &str) -> Self {
         self.pointer.insert_str(0, pointer);
         self
     }
 
     fn in_field(self, name: &str) -> Self {
-        self.below(&format!("/{}", escape_token(name)))
+        self.prefixed_with(&format!("/{}", escape_token(name)))
     }
 }
 
@@ -51,7 +51,7 @@ fn fail<T>(detail: impl Into<String>) -> Checked<T> {
 }
 
 /// Finds the target of a `$ref` that is a JSON pointer in a URI fragment.
-fn resolve<'a>(root: &'a Json, reference: &str) -> Option<&'a Json> {
+fn resolve_reference<'a>(root: &'a Json, reference: &str) -> Option<&'a Json> {
     let mut parts = reference.strip_prefix('#')?.split('%');
     let mut pointer = parts.next()?.as_bytes().to_vec();
     for part in parts {

@@ -27,7 +27,7 @@ pub struct Configuration {
     /// The version that the devices should run.
     pub active: Version,
     /// The catalog revision at which that version became active.
-    pub activation: u64,
+    pub activation_revision: u64,
     pub versions: BTreeMap<Version, JsonObject>,
 }
 
@@ -40,7 +40,7 @@ impl Configuration {
         };
         let configuration = read(&Spec::new(&fields)).ok()?;
         Some(Self {
-            activation,
+            activation_revision: activation,
             ..configuration
         })
     }
@@ -75,7 +75,7 @@ impl Catalog {
     }
 }
 
-/// Computes the status stored with the spec: [`Configuration::activation`].
+/// Computes the status stored with the spec: [`Configuration::activation_revision`].
 pub(crate) fn status(
     current: Option<&Resource>,
     new_spec: &JsonObject,
@@ -85,7 +85,7 @@ pub(crate) fn status(
     let unchanged = current
         .and_then(Configuration::from_resource)
         .filter(|current| current.active == active);
-    let activation = unchanged.map_or(revision, |unchanged| unchanged.activation);
+    let activation = unchanged.map_or(revision, |unchanged| unchanged.activation_revision);
     (activation > 0).then(|| Json::Number(Number::Plain(activation.into())))
 }
 
@@ -188,7 +188,7 @@ fn read(spec: &Spec<'_>) -> Result<Configuration, InvalidField> {
         device_type: filter("type")?,
         site: filter("site")?,
         active,
-        activation: 0,
+        activation_revision: 0,
         versions,
     })
 }

@@ -12,7 +12,7 @@ use crate::{
 pub(crate) const STAGED_ATTRIBUTE: &str = "config-rollout";
 
 fn entries(attributes: &Attributes) -> impl Iterator<Item = (&str, &str)> {
-    let raw_entries = attributes.free.get(STAGED_ATTRIBUTE).into_iter();
+    let raw_entries = attributes.free_form.get(STAGED_ATTRIBUTE).into_iter();
     let raw_entries = raw_entries.flat_map(|text| text.split(' '));
     raw_entries.filter_map(|entry| entry.split_once('/'))
 }
@@ -26,7 +26,8 @@ pub(crate) fn version(
     let staged = entries(attributes).find(|(entry_name, _)| *entry_name == name.as_str());
     let staged = staged.and_then(|(_, entry)| {
         let (version, activation) = entry.split_once('@')?;
-        (activation.parse() == Ok(configuration.activation)).then(|| version.parse().ok())?
+        (activation.parse() == Ok(configuration.activation_revision))
+            .then(|| version.parse().ok())?
     });
     let staged = staged.filter(|version| configuration.versions.contains_key(version));
     staged.unwrap_or(configuration.active)
@@ -42,7 +43,7 @@ pub(crate) fn attribute_with(
     let others = entries(attributes).filter(|(entry_name, _)| *entry_name != name.as_str());
     let others = others.map(|(entry_name, entry)| format!("{entry_name}/{entry}"));
     let new_entry = (version != configuration.active)
-        .then(|| format!("{name}/{version}@{}", configuration.activation));
-    let words: Vec<_> = others.chain(new_entry).collect();
-    (!words.is_empty()).then(|| words.join(" "))
+        .then(|| format!("{name}/{version}@{}", configuration.activation_revision));
+    let all_entries: Vec<_> = others.chain(new_entry).collect();
+    (!all_entries.is_empty()).then(|| all_entries.join(" "))
 }

@@ -33,7 +33,7 @@ fn device_attributes(device_type: &str, site: &str, free: &[(&str, &str)]) -> At
     Attributes {
         device_type: fact(device_type),
         site: fact(site),
-        free: free
+        free_form: free
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect(),
         ..Attributes::default()
@@ -256,8 +256,8 @@ fn labels(versions: &[(&str, u8)]) -> Vec<String> {
         current = shadow::handle(&device, &current, &request, now, &limits)
             .next
             .unwrap();
-        if let Some(issued) = record_issued(&attributes.derived.issued, &current) {
-            attributes.derived.issued = issued;
+        if let Some(issued) = record_issued(&attributes.derived.issued_hashes, &current) {
+            attributes.derived.issued_hashes = issued;
         }
         label.to_string()
     });
@@ -294,7 +294,7 @@ fn apply_specs(specs: &[&str]) -> Result<String, (String, String)> {
             name: name("c"),
             verb,
             conditions: Conditions::default(),
-            by: "test".to_owned(),
+            caller: "test".to_owned(),
         };
         match catalog::decide(&catalog, &change, revision, Timestamp::from_millis(1)) {
             Ok(Decision::Put(made)) => {

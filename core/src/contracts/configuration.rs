@@ -47,7 +47,7 @@ impl Contracts {
             let device = Attributes {
                 device_type: Some(device_type.clone()),
                 site: configuration.site.clone(),
-                free: [(PIN_ATTRIBUTE.to_owned(), format!("{name}/{version}"))].into(),
+                free_form: [(PIN_ATTRIBUTE.to_owned(), format!("{name}/{version}"))].into(),
                 ..Attributes::default()
             };
             if let Ok(Some(merged)) = plan.resolve(&device)

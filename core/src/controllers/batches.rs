@@ -18,7 +18,7 @@ impl Import {
     pub fn batches(&self, batch_size: usize) -> Result<impl Iterator<Item = Value>, ImportError> {
         self.check_addresses()?;
         let mut batches = vec![BTreeSet::new()];
-        for unit in self.units() {
+        for unit in self.indivisible_row_sets() {
             match batches.last_mut() {
                 Some(last) if last.len() < batch_size => last.extend(unit),
                 _ => batches.push(unit),
@@ -28,7 +28,7 @@ impl Import {
     }
 
     /// Rows that have to stay together.
-    fn units(&self) -> Vec<BTreeSet<RowKey>> {
+    fn indivisible_row_sets(&self) -> Vec<BTreeSet<RowKey>> {
         let mut wirings = BTreeMap::<RowKey, BTreeSet<RowKey>>::new();
         for (key, (_, row)) in &self.rows {
             let connector = row

@@ -14,7 +14,7 @@ use super::{
     schema::{Cell, normalized},
     wiring::encoding,
 };
-use crate::{json::truncate_for_display, spelling::distance, spreadsheet::Sheet, text};
+use crate::{json::truncate_for_display, spelling::edit_distance, spreadsheet::Sheet, text};
 
 /// More errors than this indicate a wrong column, so a longer list would not help.
 pub(super) const ERRORS_MAX: usize = 50;
@@ -183,7 +183,7 @@ impl Import {
                     .flat_map(Map::keys)
                     .map(String::as_str)
                     .collect();
-                Map::from_iter([(table_of(name, &columns)?.name().to_owned(), list)])
+                Map::from_iter([(detect_table(name, &columns)?.name().to_owned(), list)])
             },
         };
 
@@ -217,7 +217,7 @@ impl Import {
             .and_then(|row_number| row_number.try_into().ok())
             .unwrap_or(number);
         let names: Vec<_> = fields.keys().map(String::as_str).collect();
-        let Some(positions) = self.positions(table, number, &names) else {
+        let Some(positions) = self.column_positions(table, number, &names) else {
             return;
         };
 
@@ -227,7 +227,7 @@ impl Import {
             Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
             Value::Array(_) | Value::Object(_) => Err("must be a string or a number".to_owned()),
         };
-        self.add(table, number, &positions, fields.values().map(to_text));
+        self.add_cells(table, number, &positions, fields.values().map(to_text));
     }
 
     fn add_csv(&mut self, name: &str, text: &str) -> Result<(), String> {
@@ -238,7 +238,7 @@ impl Import {
             let number = record.line;
             let fields = record.fields();
             let Some((table, positions)) = &header else {
-                header = self.header(name, number, &fields, sheet.delimiter())?;
+                header = self.parse_header(name, number, &fields, sheet.delimiter())?;
                 if header.is_none() {
                     return Ok(());
                 }
@@ -253,16 +253,16 @@ impl Import {
                 ));
             }
             let fields = fields.iter().map(|field| Ok(unescape_field(field)));
-            self.add(*table, number, positions, fields);
+            self.add_cells(*table, number, positions, fields);
         }
         Ok(())
     }
 
     /// Parses the header. Errors quote it, because it may be a title or the first data row.
-    fn header(
+    fn parse_header(
         &mut self,
         name: &str,
-        number: usize,
+        row_number: usize,
         fields: &[&str],
         delimiter: char,
     ) -> Result<Option<(Table, Positions)>, String> {
@@ -272,12 +272,12 @@ impl Import {
             truncate_for_display(&fields.join(separator.as_str()))
         );
 
-        let table = table_of(name, fields);
+        let table = detect_table(name, fields);
         self.is_unrelated_file = table.is_err();
         let table = table.map_err(|reason| format!("{reason}{header_hint}"))?;
 
         let errors_before = self.errors.len();
-        let positions = self.positions(table, number, fields);
+        let positions = self.column_positions(table, row_number, fields);
         if let Some(error) = self.errors.get_mut(errors_before) {
             error.detail.push_str(&header_hint);
         }
@@ -285,7 +285,12 @@ impl Import {
     }
 
     /// Returns `None` and records an error if the column names are invalid.
-    fn positions(&mut self, table: Table, number: usize, names: &[&str]) -> Option<Positions> {
+    fn column_positions(
+        &mut self,
+        table: Table,
+        row_number: usize,
+        names: &[&str],
+    ) -> Option<Positions> {
         let positions: Positions = names
             .iter()
             .map(|name| table.position(&normalized(name)))
@@ -304,7 +309,7 @@ impl Import {
 
         for (index, column) in table.columns().iter().enumerate() {
             let is_typo = |name: &&&str| {
-                column.name.len() > 4 && distance(&normalized(name), column.name) == 1
+                column.name.len() > 4 && edit_distance(&normalized(name), column.name) == 1
             };
             let detail = match (occurrences(index), unknown.iter().find(is_typo)) {
                 (0, Some(typo)) => {
@@ -314,7 +319,7 @@ impl Import {
                 (0 | 1, _) => continue,
                 _ => "appears twice".to_owned(),
             };
-            self.add_error(ImportError::at(table, number, column.name, detail));
+            self.add_error(ImportError::at(table, row_number, column.name, detail));
             return None;
         }
 
@@ -327,10 +332,10 @@ impl Import {
         Some(positions)
     }
 
-    fn add(
+    fn add_cells(
         &mut self,
         table: Table,
-        number: usize,
+        row_number: usize,
         positions: &Positions,
         fields: impl Iterator<Item = Result<String, String>>,
     ) {
@@ -351,17 +356,17 @@ impl Import {
                 Ok(parsed) => *cell = parsed,
                 Err(detail) => {
                     is_valid = false;
-                    self.add_error(ImportError::at(table, number, column.name, detail));
+                    self.add_error(ImportError::at(table, row_number, column.name, detail));
                 },
             }
         }
 
         if is_valid {
-            self.insert_row(number, Row { table, cells });
+            self.insert_row(row_number, Row { table, cells });
         }
     }
 
-    fn insert_row(&mut self, number: usize, row: Row) {
+    fn insert_row(&mut self, row_number: usize, row: Row) {
         let table = row.table;
         let id = row.id();
         if let Some(name) = row
@@ -376,10 +381,10 @@ impl Import {
         match self.rows.get(&(table, id)) {
             Some((earlier_row, other)) if *other != row => {
                 let detail = format!("row {earlier_row} already has the id {id}");
-                self.add_error(ImportError::at(table, number, table.key(), detail));
+                self.add_error(ImportError::at(table, row_number, table.key(), detail));
             },
             Some(_) => {},
-            None => drop(self.rows.insert((table, id), (number, row))),
+            None => drop(self.rows.insert((table, id), (row_number, row))),
         }
     }
 
@@ -398,8 +403,8 @@ impl Import {
 
 /// Identifies the table from a file name such as `export/Device_20261205.csv`. Otherwise picks the
 /// last table whose primary key is a column, because the earlier keys are foreign keys.
-fn table_of(name: &str, columns: &[&str]) -> Result<Table, String> {
-    let file = name.rsplit(['/', '\\']).next().unwrap_or_default();
+fn detect_table(file_name: &str, columns: &[&str]) -> Result<Table, String> {
+    let file = file_name.rsplit(['/', '\\']).next().unwrap_or_default();
     let stem = file.rsplit_once('.').map_or(file, |(stem, _)| stem);
     let by_name = Table::parse(stem.trim_end_matches(|c: char| !c.is_alphabetic()));
 

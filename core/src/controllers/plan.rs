@@ -75,7 +75,7 @@ impl Registration {
             let mut attributes = self.attributes.iter();
             record.listed
                 && attributes
-                    .all(|(name, value)| record.attributes.free.get(*name) == value.as_ref())
+                    .all(|(name, value)| record.attributes.free_form.get(*name) == value.as_ref())
         };
         if is_typed && record.is_some_and(is_up_to_date) {
             return None;
@@ -128,7 +128,7 @@ pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
         Edit::Import(import) => draft.import(import),
         Edit::Delete(table, id) => draft.delete(table, id),
     }
-    draft.stage();
+    draft.build_stages();
     draft.errors.truncate(ERRORS_MAX);
 
     if !draft.missing.is_empty() {
@@ -156,7 +156,7 @@ impl Draft<'_> {
     fn import(&mut self, import: &Import) {
         let mut inserted_rows = Vec::new();
         for (number, row) in import.rows.values() {
-            match self.put(row) {
+            match self.put_row(row) {
                 Ok(group) => inserted_rows.push((*number, row, group)),
                 Err((column, detail)) => self
                     .errors
@@ -177,11 +177,11 @@ impl Draft<'_> {
     }
 
     /// Places a row and returns its group.
-    fn put(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
+    fn put_row(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
         let table = row.table;
         let id = row.id();
         let group = self.group_for_row(row)?;
-        let removed = self.take(table, id);
+        let removed = self.take_rows(table, id);
 
         let counts = self.plan.counts.entry(table).or_default();
         match removed.first() {
@@ -227,13 +227,13 @@ impl Draft<'_> {
         };
         let id = row.integer(column).unwrap_or_default();
         self.containing_group(parent, id)
-            .ok_or_else(|| (column, no_row(parent, id)))
+            .ok_or_else(|| (column, missing_row_message(parent, id)))
     }
 
-    fn check(&mut self, number: usize, row: &Row, group: Id) -> Option<ImportError> {
+    fn check(&mut self, row_number: usize, row: &Row, group: Id) -> Option<ImportError> {
         let table = row.table;
         let id = row.id();
-        let error_at = |column, detail| Some(ImportError::at(table, number, column, detail));
+        let error_at = |column, detail| Some(ImportError::at(table, row_number, column, detail));
 
         if let Some(mac) = row.mac() {
             let mut others = self
@@ -242,12 +242,12 @@ impl Draft<'_> {
                 .filter(|other| *other != id);
             let other = others
                 .find(|other| self.group(table, *other).device().and_then(Row::mac) == Some(mac));
-            return other.map(|other| duplicate_mac_error(number, row, other));
+            return other.map(|other| duplicate_mac_error(row_number, row, other));
         }
 
         if let Some(sensor) = row.integer("deviceid").filter(|_| table == Table::Pins) {
             if self.containing_group(Table::Devices, sensor).is_none() {
-                return error_at("deviceid", no_row(Table::Devices, sensor));
+                return error_at("deviceid", missing_row_message(Table::Devices, sensor));
             }
             if self.index(Key::Sensor(sensor)).len() > CONTROLLERS_PER_SENSOR_MAX {
                 return error_at(
@@ -315,7 +315,7 @@ impl Draft<'_> {
         if table.root() == table {
             self.group(table, id).rows.clear();
         } else {
-            self.take(table, id);
+            self.take_rows(table, id);
         }
 
         if table != Table::Devices {
@@ -332,9 +332,9 @@ impl Draft<'_> {
     }
 
     /// Removes a row from its group. Returns the row, followed by a connector's pins.
-    fn take(&mut self, table: Table, id: Id) -> Vec<Row> {
+    fn take_rows(&mut self, table: Table, id: Id) -> Vec<Row> {
         let mut removed = Vec::new();
-        for group in self.candidates(table, id) {
+        for group in self.candidate_groups(table, id) {
             let rows = &mut self.group(table, group).rows;
             removed.extend(rows.remove(&(table, id)));
             if table == Table::Connectors {
@@ -347,11 +347,11 @@ impl Draft<'_> {
 
     /// The group that has a row.
     fn containing_group(&mut self, table: Table, id: Id) -> Option<Id> {
-        let mut groups = self.candidates(table, id).into_iter();
+        let mut groups = self.candidate_groups(table, id).into_iter();
         groups.find(|group| self.group(table, *group).get(table, id).is_some())
     }
 
-    fn candidates(&mut self, table: Table, id: Id) -> BTreeSet<Id> {
+    fn candidate_groups(&mut self, table: Table, id: Id) -> BTreeSet<Id> {
         if table.root() == table {
             [id].into()
         } else {
@@ -360,19 +360,19 @@ impl Draft<'_> {
     }
 
     fn index(&mut self, key: Key) -> BTreeSet<Id> {
-        let mut ids = self.read(self.snapshot.index(key));
+        let mut ids = self.unwrap_or_mark_missing(self.snapshot.index(key));
         ids.extend(self.added.get(&key).into_iter().flatten());
         ids
     }
 
     fn group(&mut self, table: Table, id: Id) -> &mut Group {
-        let stored = self.read(self.snapshot.group(table.root(), id));
+        let stored = self.unwrap_or_mark_missing(self.snapshot.group(table.root(), id));
         let rows = BTreeMap::new();
         let entry = self.groups.entry((table.root(), id));
         entry.or_insert_with(|| stored.cloned().unwrap_or(Group { id, rows }))
     }
 
-    fn read<T: Default>(&mut self, result: Result<T, MissingKey>) -> T {
+    fn unwrap_or_mark_missing<T: Default>(&mut self, result: Result<T, MissingKey>) -> T {
         result.unwrap_or_else(|MissingKey(key)| {
             self.missing.insert(key);
             T::default()
@@ -380,7 +380,7 @@ impl Draft<'_> {
     }
 
     /// Turns the groups into changes.
-    fn stage(&mut self) {
+    fn build_stages(&mut self) {
         let [
             mut widen_indexes,
             mut add_rows,
@@ -391,7 +391,7 @@ impl Draft<'_> {
         // For each index: the IDs to keep and the IDs to remove.
         let mut indexes = BTreeMap::<Key, [BTreeSet<Id>; 2]>::new();
         for ((table, id), group) in std::mem::take(&mut self.groups) {
-            let before = self.read(self.snapshot.group(table, id));
+            let before = self.unwrap_or_mark_missing(self.snapshot.group(table, id));
             let old_keys = before.map(Group::index_keys).unwrap_or_default();
             let new_keys = group.index_keys();
             for key in old_keys.union(&new_keys) {
@@ -419,7 +419,7 @@ impl Draft<'_> {
                     None,
                 ));
             }
-            let before = self.read(self.snapshot.index(key));
+            let before = self.unwrap_or_mark_missing(self.snapshot.index(key));
             let widened = &before | &kept_ids;
             widen_indexes.extend(index_change(key, &before, &widened));
             narrow_indexes.extend(index_change(key, &widened, &(&widened - &removed_ids)));
@@ -468,6 +468,6 @@ fn lost_values_warning(before: &Row, after: &Row) -> Option<String> {
     })
 }
 
-fn no_row(table: Table, id: Id) -> String {
+fn missing_row_message(table: Table, id: Id) -> String {
     format!("{table} has no row with the id {id}, in this import or an earlier one")
 }

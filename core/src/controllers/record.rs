@@ -100,7 +100,8 @@ pub struct IssuedCertificate {
     /// In PEM.
     pub certificate: String,
     /// Encrypted with the cluster key.
-    pub sealed_key: String,
+    #[serde(rename = "sealed_key")]
+    pub encrypted_key: String,
     /// The issuer's certificate in DER format.
     pub issuer: Vec<u8>,
 }

@@ -63,7 +63,7 @@ impl Datapoint<'_> {
             offset: size("offset").unwrap_or_default(),
             length,
             // A single byte does not include the sign bit of an `Int16`.
-            number: if length < width {
+            number_type: if length < width {
                 NumberType::Unsigned
             } else {
                 number_type

@@ -17,7 +17,8 @@ use crate::ids::SessionEpoch;
 pub struct Announcement {
     pub is_online: bool,
     /// The epoch of the device's connection, or `None` if another client relayed the message.
-    pub through: Option<SessionEpoch>,
+    #[serde(rename = "through")]
+    pub connection_epoch: Option<SessionEpoch>,
 }
 
 /// Applies an announcement. A device without a connection comes online only by a heartbeat, which
@@ -32,7 +33,7 @@ pub(super) fn on_announcement(context: InputContext<'_>, announcement: Announcem
     let record = &update.record;
     let is_connected = record.is_connected();
     if announcement
-        .through
+        .connection_epoch
         .is_some_and(|epoch| epoch != record.epoch || !is_connected)
     {
         return reply_only(Reply::Done);

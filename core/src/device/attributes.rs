@@ -55,7 +55,8 @@ pub struct Attributes {
     /// Short labels for selecting devices.
     pub tags: BTreeMap<String, String>,
     /// Free-form attributes, called `attributes` in a patch.
-    pub free: BTreeMap<String, String>,
+    #[serde(rename = "free")]
+    pub free_form: BTreeMap<String, String>,
     /// The location within the site.
     pub location: Location,
     /// The device is under maintenance or out of service.
@@ -65,11 +66,13 @@ pub struct Attributes {
     pub derived: Derived,
     /// The number of revisions that do not count toward the AWS thing version: changes to groups,
     /// tags and Umbel-only fields.
-    pub unversioned: u64,
+    #[serde(rename = "unversioned")]
+    pub unversioned_revisions: u64,
     /// Set by connects, not by patches. Since 0.4.
     pub unattached_use: Option<super::UnattachedUse>,
     /// Set by relayed messages, not by patches. Since 0.4.
-    pub relayed: Option<Box<super::RelayState>>,
+    #[serde(rename = "relayed")]
+    pub relay_state: Option<Box<super::RelayState>>,
 }
 
 /// An invalid attribute patch.
@@ -102,11 +105,11 @@ pub enum AttributesError {
     Maintenance,
     #[error("groups must be a list of names, which replaces the current list")]
     NotAList,
-    #[error("groups: '{name}' is not a valid name: {why}")]
+    #[error("groups: '{name}' is not a valid name: {reason}")]
     Group {
         /// Truncated.
         name: String,
-        why: NameError,
+        reason: NameError,
     },
     /// A node's release does not support the field.
     #[error(
@@ -126,7 +129,7 @@ impl Attributes {
     /// Returns the AWS thing attributes. Hides the enrollment marker, so that a script that
     /// replaces all attributes does not remove it.
     pub fn thing_attributes(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.free
+        self.free_form
             .iter()
             .filter(|(name, _)| *name != ENROLLMENT_ATTRIBUTE)
     }
@@ -158,9 +161,14 @@ impl Attributes {
                 "maintenance" => {
                     next.maintenance = value.as_bool().ok_or(AttributesError::Maintenance)?;
                 },
-                "tags" => merge("tags", &mut next.tags, value, TAG_BYTES_MAX)?,
+                "tags" => merge_entries("tags", &mut next.tags, value, TAG_BYTES_MAX)?,
                 "attributes" => {
-                    merge("attributes", &mut next.free, value, ATTRIBUTE_BYTES_MAX)?;
+                    merge_entries(
+                        "attributes",
+                        &mut next.free_form,
+                        value,
+                        ATTRIBUTE_BYTES_MAX,
+                    )?;
                 },
                 _ => return Err(AttributesError::Unknown(truncate_name(&key))),
             }
@@ -178,13 +186,13 @@ impl Attributes {
             region,
             groups,
             tags,
-            free,
+            free_form,
             location,
             maintenance,
             derived: _,
-            unversioned: _,
+            unversioned_revisions: _,
             unattached_use: _,
-            relayed: _,
+            relay_state: _,
         } = self;
 
         let fields = [
@@ -193,7 +201,7 @@ impl Attributes {
             ("region", serde_json::json!(region)),
             ("groups", serde_json::json!(groups)),
             ("tags", serde_json::json!(tags)),
-            ("attributes", serde_json::json!(free)),
+            ("attributes", serde_json::json!(free_form)),
             ("location", serde_json::json!(location)),
             ("maintenance", serde_json::json!(maintenance)),
         ];
@@ -246,7 +254,7 @@ fn groups(value: Value) -> Result<BTreeSet<Name>, AttributesError> {
         };
         Name::parse(&name).map_err(|error| AttributesError::Group {
             name: truncate_name(&name),
-            why: error,
+            reason: error,
         })
     });
     let groups: BTreeSet<_> = groups.collect::<Result<_, _>>()?;
@@ -260,7 +268,7 @@ fn groups(value: Value) -> Result<BTreeSet<Name>, AttributesError> {
     Ok(groups)
 }
 
-fn merge(
+fn merge_entries(
     field: &'static str,
     entries: &mut BTreeMap<String, String>,
     patch: Value,

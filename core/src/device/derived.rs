@@ -37,7 +37,7 @@ pub struct Derived {
     /// Values by the name of their field in queries.
     pub fields: BTreeMap<String, Vec<String>>,
     /// The content hashes of the configuration versions sent to the device.
-    pub issued: IssuedHashes,
+    pub issued_hashes: IssuedHashes,
 }
 
 impl Derived {
@@ -65,7 +65,7 @@ impl ShadowFields {
         }
 
         for name in names {
-            let section = split(name).and_then(|(_, path)| path.split('.').next());
+            let section = split_shadow_field(name).and_then(|(_, path)| path.split('.').next());
             if !matches!(section, Some("desired" | "reported" | "delta" | "hasDelta"))
                 || name.ends_with(['.', '*'])
             {
@@ -118,7 +118,7 @@ impl ShadowFields {
             }
         }
         for field in self.0.iter().filter(|name| belongs_to_shadow(name, kind)) {
-            let (_, path) = split(field).unwrap_or_default();
+            let (_, path) = split_shadow_field(field).unwrap_or_default();
             match path.split_once('.').unwrap_or((path, "")) {
                 ("desired", path) => collector.add_at(field, desired, path),
                 ("reported", path) => collector.add_at(field, reported, path),
@@ -131,7 +131,7 @@ impl ShadowFields {
 }
 
 /// Splits a field into the shadow name (`None` for the classic shadow) and the path.
-fn split(field: &str) -> Option<(Option<&str>, &str)> {
+fn split_shadow_field(field: &str) -> Option<(Option<&str>, &str)> {
     let path = field.strip_prefix("shadow.")?;
     match path.strip_prefix("name.") {
         Some(name_and_path) => name_and_path
@@ -142,7 +142,7 @@ fn split(field: &str) -> Option<(Option<&str>, &str)> {
 }
 
 fn belongs_to_shadow(field: &str, kind: &ShadowKind) -> bool {
-    split(field).map_or(Some(REGISTRATION), |(name, _)| name) == kind.name()
+    split_shadow_field(field).map_or(Some(REGISTRATION), |(name, _)| name) == kind.name()
 }
 
 #[derive(Default)]
@@ -225,13 +225,13 @@ impl DeviceRecord {
             if version != self.config_version {
                 next.get_or_insert_with(|| self.clone()).config_version = version;
             }
-            if let Some(issued) = config_shadow::record_issued(&derived.issued, shadow)
+            if let Some(issued) = config_shadow::record_issued(&derived.issued_hashes, shadow)
                 .filter(|_| rules.allows_hidden_tags)
             {
                 next.get_or_insert_with(|| self.clone())
                     .attributes
                     .derived
-                    .issued = issued;
+                    .issued_hashes = issued;
             }
         }
 

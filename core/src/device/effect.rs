@@ -62,7 +62,7 @@ pub enum Effect {
         reason: EvictReason,
     },
     /// Pass the timer back as an input after a delay.
-    Schedule { after: Duration, what: Timer },
+    Schedule { after: Duration, timer: Timer },
 }
 
 /// The reason for closing a connection.

@@ -44,7 +44,7 @@ pub fn check_enrollment(
 
     let marker = record
         .attributes
-        .free
+        .free_form
         .get(ENROLLMENT_ATTRIBUTE)
         .map(String::as_str);
     match marker {
@@ -63,7 +63,7 @@ pub fn enrollment_marker(now: Timestamp, key: &str) -> String {
 
 /// Whether a device enrolled with this key.
 pub fn enrolled_with(record: &DeviceRecord, key: &str) -> bool {
-    let marker = record.attributes.free.get(ENROLLMENT_ATTRIBUTE);
+    let marker = record.attributes.free_form.get(ENROLLMENT_ATTRIBUTE);
     let marker_key = marker.and_then(|marker| marker.split_once(' '));
     marker_key.is_some_and(|(_, marker_key)| !key.is_empty() && marker_key == key)
 }
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(check_enrollment(Some(&record), Admission::Open), taken);
 
         let mut check_with = |value: &str| {
-            let attributes = &mut record.attributes.free;
+            let attributes = &mut record.attributes.free_form;
             drop(attributes.insert(ENROLLMENT_ATTRIBUTE.to_owned(), value.to_owned()));
             check_enrollment(Some(&record), Admission::Open)
         };
@@ -105,7 +105,7 @@ mod tests {
         let mut note = |note: String| {
             record
                 .attributes
-                .free
+                .free_form
                 .insert(ENROLLMENT_ATTRIBUTE.to_owned(), note);
             ["", "5b0c", "other"].map(|key| enrolled_with(&record, key))
         };

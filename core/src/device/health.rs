@@ -13,7 +13,7 @@ pub struct Health {
 
 impl Health {
     /// The health in a heartbeat's body, if it differs from that in the previous body.
-    pub fn change(previous: Option<&str>, body: &str) -> Option<Self> {
+    pub fn if_changed(previous: Option<&str>, body: &str) -> Option<Self> {
         let health = Self::from_body(body);
         (health != previous.map(Self::from_body).unwrap_or_default()).then_some(health)
     }
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn only_a_change_of_status_or_errors_is_reported() {
-        let summary = |previous, body| Health::change(previous, body).map(|one| one.summary());
+        let summary = |previous, body| Health::if_changed(previous, body).map(|one| one.summary());
         let good = r#"{"status":"operational","errors":[],"cpu":1}"#;
         let bad = r#"{"status":"error","errors":["no frames\nat line 3"]}"#;
         assert_eq!(summary(None, r#"{"cpu":1}"#), None);

@@ -28,7 +28,8 @@ pub struct Heartbeat {
     pub principal: String,
     pub ip: String,
     /// The sender's relation to the device.
-    pub speaker: HeartbeatSender,
+    #[serde(rename = "speaker")]
+    pub sender: HeartbeatSender,
 }
 
 /// The sender of a heartbeat.
@@ -86,14 +87,14 @@ impl Rules {
         let by_type = record.attributes.device_type.as_ref();
         let by_type = by_type.and_then(|by_type| rule.by_type.get(by_type));
         let default = by_type.copied().unwrap_or(rule.interval) * MISSED_HEARTBEATS;
-        let relayed = record.attributes.relayed.as_ref();
+        let relayed = record.attributes.relay_state.as_ref();
         relayed.map_or(Some(default), |state| state.heartbeat_timeout(default))
     }
 }
 
 /// Handles a heartbeat.
 pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> Change {
-    let sender = heartbeat.speaker;
+    let sender = heartbeat.sender;
     let may_be_new = sender != HeartbeatSender::Other && context.client.as_device().is_some();
     let mut update = match context.begin() {
         Some(update) => update,
@@ -120,7 +121,7 @@ pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> 
 
     // The owner sends the default for a message that arrived during the commit of a timeout.
     if *heartbeat != Heartbeat::default() || update.record.reason != Reason::HeartbeatLate {
-        update.record.attributes.relayed = None;
+        update.record.attributes.relay_state = None;
     }
     update.go_online(heartbeat);
     update.finish(Some(Reply::Done))
@@ -134,7 +135,7 @@ impl<'a> RecordUpdate<'a> {
             Reason::Connected
         };
         self.set_presence(Presence::Online, reason, Evidence::Traffic);
-        self.record.unproven &= heartbeat.speaker != HeartbeatSender::Itself;
+        self.record.unproven &= heartbeat.sender != HeartbeatSender::Itself;
         self.record.last_seen = Some(self.now);
         let version_number = self.next_version_number();
         self.mark_durable();
@@ -154,7 +155,9 @@ impl<'a> RecordUpdate<'a> {
         }
         self.publish_heartbeat_end(DisconnectReason::KeepAliveTimeout);
         self.record.last_seen = self.record.last_seen.max(last_seen);
-        self.record.flaps.count(self.now, &self.rules.flapping);
+        self.record
+            .flaps
+            .record_flap(self.now, &self.rules.flapping);
         self.set_presence(Presence::Offline, Reason::HeartbeatLate, Evidence::Silence);
         self.mark_durable();
     }
@@ -164,7 +167,7 @@ impl<'a> RecordUpdate<'a> {
     pub(super) fn publish_heartbeat_end(&mut self, reason: DisconnectReason) {
         let until = self.now + self.rules.retention;
         let number = self.record.version_number.get_or_insert_default();
-        number.until = Some(until);
+        number.resets_at = Some(until);
         let number = number.value;
         let event = events::disconnected(self.heartbeat_subject(), number, reason, self.now);
         self.publish_event(event);

@@ -66,7 +66,7 @@ pub enum Input {
         seen: Option<Timestamp>,
     },
     /// Traffic arrived on a stale client's connection.
-    Heard {
+    Activity {
         epoch: SessionEpoch,
     },
     /// A request to one of the device's shadows.

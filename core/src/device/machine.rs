@@ -59,7 +59,7 @@ pub fn handle(
         Input::HeartbeatLate { seen: last_seen } => {
             context.update_existing(|update| update.on_heartbeat_timeout(last_seen))
         },
-        Input::Heard { epoch } => context.update_existing(|update| update.on_traffic(epoch)),
+        Input::Activity { epoch } => context.update_existing(|update| update.on_traffic(epoch)),
         Input::Shadow { current, request } => {
             context.sync_derived(context.shadow(&current, &request))
         },
@@ -142,11 +142,11 @@ impl<'a> InputContext<'a> {
             Timer::WillDue { epoch, due } => {
                 self.update_existing(|update| update.will_due(epoch, due))
             },
-            Timer::Forget { epoch } => self.forget(epoch),
+            Timer::Forget { epoch } => self.remove_if_unused(epoch),
         }
     }
 
-    fn forget(self, epoch: SessionEpoch) -> Change {
+    fn remove_if_unused(self, epoch: SessionEpoch) -> Change {
         let Some(mut update) = self.begin() else {
             return Change::default();
         };

@@ -23,7 +23,8 @@ pub struct SitePresence {
     pub reason: Reason,
     pub since: Timestamp,
     /// The last-seen time that the site has persisted.
-    pub last_at: Option<Timestamp>,
+    #[serde(rename = "last_at")]
+    pub last_seen: Option<Timestamp>,
 }
 
 /// State to copy from the other end.
@@ -100,9 +101,9 @@ fn mirror_record(context: InputContext<'_>, attributes: Attributes, listed: bool
 
     record.attributes = Attributes {
         derived: std::mem::take(&mut record.attributes.derived),
-        unversioned: record.attributes.unversioned + u64::from(is_unversioned),
+        unversioned_revisions: record.attributes.unversioned_revisions + u64::from(is_unversioned),
         unattached_use: record.attributes.unattached_use,
-        relayed: record.attributes.relayed.take(),
+        relay_state: record.attributes.relay_state.take(),
         ..attributes
     };
     record.revision = record.revision.saturating_add(u64::from(!is_new));
@@ -143,7 +144,7 @@ impl RecordUpdate<'_> {
         // Marks the ID as used, so that no other device can enroll with it.
         record.version_number.get_or_insert_default();
         // The clock of a site may be ahead.
-        let last_seen = site_presence.last_at.map(|at| at.min(self.now));
+        let last_seen = site_presence.last_seen.map(|at| at.min(self.now));
         record.last_seen = record.last_seen.max(last_seen);
 
         if is_present && is_silent {

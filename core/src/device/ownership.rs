@@ -169,13 +169,13 @@ impl RecordUpdate<'_> {
     /// Records the profile of a shared certificate in the same commit as the session. A known
     /// device without that attribute counts as foreign and would be rejected next time.
     pub(super) fn record_profile(&mut self, listener: &str) {
-        let free = &mut self.record.attributes.free;
+        let free_form = &mut self.record.attributes.free_form;
         if let Some((_, profile)) = listener.split_once(PROFILE_SEPARATOR)
             && !self.rules.proofs.contains_key(listener)
-            && !free.contains_key(PROFILE_ATTRIBUTE)
-            && free.len() < ENTRIES_MAX
+            && !free_form.contains_key(PROFILE_ATTRIBUTE)
+            && free_form.len() < ENTRIES_MAX
         {
-            free.insert(PROFILE_ATTRIBUTE.to_owned(), profile.to_owned());
+            free_form.insert(PROFILE_ATTRIBUTE.to_owned(), profile.to_owned());
             self.record.revision = self.record.revision.saturating_add(1);
         }
     }

@@ -27,8 +27,8 @@ struct ModelOwner {
     durable: Option<DeviceRecord>,
     timers: Vec<(Timestamp, Timer)>,
     epochs: Vec<SessionEpoch>,
-    wills: BTreeMap<SessionEpoch, usize>,
-    forbidden: BTreeSet<SessionEpoch>,
+    will_counts: BTreeMap<SessionEpoch, usize>,
+    forbidden_wills: BTreeSet<SessionEpoch>,
     /// The last heartbeat input was a heartbeat, not a timeout.
     has_heartbeat: bool,
     /// The published lifecycle events.
@@ -49,8 +49,8 @@ impl ModelOwner {
             durable: None,
             timers: Vec::new(),
             epochs: Vec::new(),
-            wills: BTreeMap::new(),
-            forbidden: BTreeSet::new(),
+            will_counts: BTreeMap::new(),
+            forbidden_wills: BTreeSet::new(),
             has_heartbeat: false,
             events: Vec::new(),
         }
@@ -101,7 +101,7 @@ impl ModelOwner {
                 let is_current =
                     !self.is_closed(epoch) && self.memory.as_ref().unwrap().is_connected();
                 if is_current && !with_will && !reason.sends_will() {
-                    self.forbidden.insert(epoch);
+                    self.forbidden_wills.insert(epoch);
                 }
                 let disconnect = Disconnect {
                     epoch,
@@ -117,15 +117,15 @@ impl ModelOwner {
             },
             TestEvent::Heartbeat(sender) => {
                 let heartbeat = Heartbeat {
-                    speaker: sender,
+                    sender,
                     ..Heartbeat::default()
                 };
                 self.feed_heartbeat(Input::Heartbeat(heartbeat));
             },
             TestEvent::Silence => self.feed_heartbeat(Input::HeartbeatLate { seen: None }),
-            TestEvent::Heard { ago: age } => {
+            TestEvent::Activity { ago: age } => {
                 let epoch = self.epoch(age);
-                self.feed_for_epoch(epoch, Input::Heard { epoch });
+                self.feed_for_epoch(epoch, Input::Activity { epoch });
             },
             TestEvent::Timer(index) => {
                 if let Some(&(_, timer)) = self.timers.get(index) {
@@ -221,7 +221,7 @@ impl ModelOwner {
         }
 
         for effect in &change.effects {
-            self.run(effect);
+            self.run_effect(effect);
         }
         self.check();
     }
@@ -235,7 +235,7 @@ impl ModelOwner {
         }
     }
 
-    fn run(&mut self, effect: &Effect) {
+    fn run_effect(&mut self, effect: &Effect) {
         match *effect {
             Effect::Reply(Reply::Opened(ref opened)) => {
                 let highest = self.epochs.iter().max().copied().unwrap_or_default();
@@ -244,10 +244,10 @@ impl ModelOwner {
                 self.has_heartbeat = false;
             },
             Effect::PublishWill { epoch, .. } => {
-                *self.wills.entry(epoch).or_default() += 1;
+                *self.will_counts.entry(epoch).or_default() += 1;
                 self.feed(Input::WillPublished { epoch });
             },
-            Effect::Schedule { after, what: timer } => self.timers.push((self.now + after, timer)),
+            Effect::Schedule { after, timer } => self.timers.push((self.now + after, timer)),
             Effect::Publish(ref message) => {
                 let event = message.topic.split('/').nth(3);
                 self.events.extend(event.map(str::to_owned));
@@ -261,13 +261,13 @@ impl ModelOwner {
 
     fn check(&self) {
         assert!(
-            self.wills.values().all(|&count| count == 1),
+            self.will_counts.values().all(|&count| count == 1),
             "at most one will per epoch"
         );
         assert!(
-            self.wills
+            self.will_counts
                 .keys()
-                .all(|epoch| !self.forbidden.contains(epoch)),
+                .all(|epoch| !self.forbidden_wills.contains(epoch)),
             "no will after a clean disconnect"
         );
 
@@ -360,7 +360,7 @@ proptest! {
             world.apply(&TestEvent::GatewayLost { ago: 0 });
         }
         world.run_timers();
-        prop_assert_eq!(world.wills.get(&epoch), Some(&1));
+        prop_assert_eq!(world.will_counts.get(&epoch), Some(&1));
         let record = world.memory.as_ref().unwrap();
         prop_assert_eq!(record.presence, Presence::Offline);
         prop_assert!(record.pending_wills.is_empty());

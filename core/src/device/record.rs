@@ -170,7 +170,8 @@ pub struct PendingWill {
     /// Each epoch has at most one will.
     pub epoch: SessionEpoch,
     pub will: Will,
-    pub due: Timestamp,
+    #[serde(rename = "due")]
+    pub due_at: Timestamp,
     /// The publish effect was emitted. After a crash it is emitted again, so a will is published at
     /// least once across a crash and exactly once otherwise.
     pub sent: bool,
@@ -199,7 +200,8 @@ pub struct Session {
     /// MQTT protocol level: 3, 4 or 5.
     pub protocol: u8,
     /// Whether the client asked to start clean.
-    pub clean: bool,
+    #[serde(rename = "clean")]
+    pub clean_start: bool,
     /// The session expiry in seconds, or [`NEVER_EXPIRES`].
     pub expiry: u32,
     /// The session may have stored rows, because it or the session it resumed had a nonzero expiry.
@@ -241,24 +243,28 @@ impl Session {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlapCounter {
     points: u32,
-    at: Timestamp,
+    #[serde(rename = "at")]
+    updated_at: Timestamp,
 }
 
 impl FlapCounter {
     fn level(self, now: Timestamp, rule: &FlappingRule) -> u32 {
         let leak_ms = rule.decay_interval.as_millis().max(1);
-        let leaked = now.since(self.at).as_millis() / leak_ms;
+        let leaked = now.since(self.updated_at).as_millis() / leak_ms;
         self.points
             .saturating_sub(u32::try_from(leaked).unwrap_or(u32::MAX))
     }
 
-    pub(super) fn count(&mut self, now: Timestamp, rule: &FlappingRule) {
+    pub(super) fn record_flap(&mut self, now: Timestamp, rule: &FlappingRule) {
         // Cap the count, so that a device stops flapping soon after it stabilizes.
         let points = self
             .level(now, rule)
             .saturating_add(1)
             .min(rule.threshold.saturating_mul(2));
-        *self = Self { points, at: now };
+        *self = Self {
+            points,
+            updated_at: now,
+        };
     }
 }
 
@@ -311,7 +317,8 @@ pub struct DeviceRecord {
 pub struct VersionNumber {
     pub value: u64,
     /// The time at which the counter resets. `None` while connected.
-    pub until: Option<Timestamp>,
+    #[serde(rename = "until")]
+    pub resets_at: Option<Timestamp>,
 }
 
 impl DeviceRecord {
@@ -345,7 +352,8 @@ impl DeviceRecord {
 
     /// Returns the AWS thing version, which counts only changes to the type and attributes.
     pub const fn thing_version(&self) -> u64 {
-        self.revision.saturating_sub(self.attributes.unversioned)
+        self.revision
+            .saturating_sub(self.attributes.unversioned_revisions)
     }
 
     /// Returns whether the client loses its connection too often for presence to be meaningful.
@@ -354,7 +362,7 @@ impl DeviceRecord {
     }
 
     /// Whether the change from `before` needs a presence event. A takeover is one event.
-    pub fn has_other_presence(&self, before: Option<&Self>) -> bool {
+    pub fn presence_differs_from(&self, before: Option<&Self>) -> bool {
         before.is_none_or(|before| {
             before.presence != self.presence
                 || before.reason != self.reason

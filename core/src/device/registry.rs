@@ -126,7 +126,7 @@ fn apply_patch(mut update: RecordUpdate<'_>, patch: &Bytes) -> Change {
             let is_unversioned = attributes != *current && attributes.is_same_thing(current);
             // Release 0.1 would show the count as a tag.
             if is_unversioned && update.record.revision > 1 && update.rules.allows_hidden_tags {
-                attributes.unversioned += 1;
+                attributes.unversioned_revisions += 1;
             }
             if attributes.site != current.site {
                 update.leave_site();

@@ -232,7 +232,7 @@ impl RelayWatch {
 
 impl DeviceRecord {
     pub fn relay_watch(&self) -> Option<RelayWatch> {
-        let state = self.attributes.relayed.as_ref()?;
+        let state = self.attributes.relay_state.as_ref()?;
         let relay = state.relay.clone()?;
         let is_resumable = matches!(state.announced, Announced::Retained | Announced::Nothing)
             || relay.epoch.is_none();
@@ -252,14 +252,14 @@ impl DeviceRecord {
 
     /// Returns the rest of a long heartbeat timeout, or `None` if the timeout starts again.
     pub fn remaining_timeout(&self, now: Timestamp) -> Option<Duration> {
-        let state = self.attributes.relayed.as_ref()?;
+        let state = self.attributes.relay_state.as_ref()?;
         let timeout = state.timeout?;
         let deadline = self.last_seen? + timeout + state.checkpoint_interval()?;
         Some(deadline.since(now).clamp(REMAINING_TIMEOUT_MIN, timeout))
     }
 
     fn last_announcement(&self) -> Announced {
-        match &self.attributes.relayed {
+        match &self.attributes.relay_state {
             Some(state) => state.announced,
             // Release 0.3 stored only the evidence. If the device has ever connected, it can stem from a DISCONNECT.
             None if self.evidence == Evidence::Farewell
@@ -274,7 +274,7 @@ impl DeviceRecord {
     /// Whether a `connected` event without a connection still lacks its `disconnected`.
     pub(super) fn has_open_period(&self) -> bool {
         self.is_online_by_heartbeat()
-            || self.presence == Presence::Stale && self.attributes.relayed.is_some()
+            || self.presence == Presence::Stale && self.attributes.relay_state.is_some()
     }
 }
 
@@ -302,7 +302,7 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
             context,
             Announcement {
                 is_online,
-                through: connection_epoch,
+                connection_epoch,
             },
         );
     }
@@ -310,7 +310,7 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
     let age = update
         .now
         .since(update.record.last_seen.unwrap_or_default());
-    if applies(&update.record, message)
+    if affects_presence(&update.record, message)
         && let Some(state) = next_state(&update.record, message, age)
     {
         update.adopt_relay_state(state, message, age);
@@ -324,7 +324,7 @@ fn next_state(
     message: &RelayedMessage,
     age: Duration,
 ) -> Option<RelayState> {
-    let stored = record.attributes.relayed.as_deref();
+    let stored = record.attributes.relay_state.as_deref();
     let previous = record.last_announcement();
     let is_same_client = stored.is_some_and(|stored| stored.has_client_of(message));
     let is_same_connection = stored.is_some_and(|stored| stored.relay == message.relay);
@@ -379,8 +379,8 @@ fn next_state(
 }
 
 /// Rejects outdated messages, and activity that does not show that the device is alive.
-fn applies(record: &DeviceRecord, message: &RelayedMessage) -> bool {
-    let stored = record.attributes.relayed.as_deref();
+fn affects_presence(record: &DeviceRecord, message: &RelayedMessage) -> bool {
+    let stored = record.attributes.relay_state.as_deref();
     let is_at_site = record.presence == Presence::Online && record.evidence == Evidence::Site;
     if is_at_site || stored.is_some_and(|stored| stored.supersedes(message)) {
         return false;
@@ -414,7 +414,7 @@ fn applies(record: &DeviceRecord, message: &RelayedMessage) -> bool {
 impl RecordUpdate<'_> {
     fn adopt_relay_state(&mut self, state: RelayState, message: &RelayedMessage, age: Duration) {
         let is_return = matches!(message.signal, Signal::Activity { .. })
-            && (self.record.attributes.relayed.is_some()
+            && (self.record.attributes.relay_state.is_some()
                 || self.record.reason == Reason::HeartbeatLate);
 
         match message.signal {
@@ -434,11 +434,11 @@ impl RecordUpdate<'_> {
         let is_due = state
             .checkpoint_interval()
             .is_some_and(|interval| age >= interval);
-        if is_online && is_due || self.record.attributes.relayed.as_deref() != Some(&state) {
+        if is_online && is_due || self.record.attributes.relay_state.as_deref() != Some(&state) {
             if is_online {
                 self.record.last_seen = Some(self.now);
             }
-            self.record.attributes.relayed = Some(Box::new(state));
+            self.record.attributes.relay_state = Some(Box::new(state));
             self.mark_durable();
         }
     }
@@ -450,7 +450,7 @@ impl RecordUpdate<'_> {
         }
 
         if matches!(status, RelayStatus::Down(_))
-            && let Some(state) = &mut self.record.attributes.relayed
+            && let Some(state) = &mut self.record.attributes.relay_state
             && state.switch_to_fallback()
         {
             self.mark_durable();
@@ -508,7 +508,9 @@ impl RecordUpdate<'_> {
             };
             self.publish_heartbeat_end(cause);
             if cause.is_unintended() {
-                self.record.flaps.count(self.now, &self.rules.flapping);
+                self.record
+                    .flaps
+                    .record_flap(self.now, &self.rules.flapping);
             }
         }
 

@@ -44,7 +44,7 @@ impl RecordUpdate<'_> {
             epoch,
             kind: connect.kind,
             protocol: connect.protocol,
-            clean: connect.clean_start,
+            clean_start: connect.clean_start,
             expiry: connect.expiry,
             durable: has_rows || connect.expiry > 0,
             will: connect.will,
@@ -90,7 +90,9 @@ impl RecordUpdate<'_> {
 
         if was_up {
             let reason = DisconnectReason::DuplicateClientId;
-            self.record.flaps.count(self.now, &self.rules.flapping);
+            self.record
+                .flaps
+                .record_flap(self.now, &self.rules.flapping);
             self.publish_event(events::disconnected(
                 events::Subject::from_session(self.client, &session),
                 session.version_number,
@@ -116,12 +118,17 @@ impl RecordUpdate<'_> {
 
     pub(super) fn next_version_number(&mut self) -> u64 {
         let value = match self.record.version_number {
-            Some(VersionNumber { value, until }) if until.is_none_or(|until| self.now < until) => {
+            Some(VersionNumber { value, resets_at })
+                if resets_at.is_none_or(|resets_at| self.now < resets_at) =>
+            {
                 value.saturating_add(1)
             },
             Some(_) | None => 0,
         };
-        self.record.version_number = Some(VersionNumber { value, until: None });
+        self.record.version_number = Some(VersionNumber {
+            value,
+            resets_at: None,
+        });
         value
     }
 
@@ -237,11 +244,13 @@ impl RecordUpdate<'_> {
         self.mark_durable();
         session.link = Link::Down { since: closed_at };
         if reason.is_unintended() {
-            self.record.flaps.count(self.now, &self.rules.flapping);
+            self.record
+                .flaps
+                .record_flap(self.now, &self.rules.flapping);
         }
         let expiry = Duration::from_secs(session.expiry.into());
         if let Some(number) = &mut self.record.version_number {
-            number.until = Some(closed_at + self.rules.retention.max(expiry));
+            number.resets_at = Some(closed_at + self.rules.retention.max(expiry));
         }
 
         self.publish_event(events::disconnected(
@@ -322,7 +331,7 @@ impl RecordUpdate<'_> {
         let remaining = (start + delay).since(self.now).min(delay);
         self.after_reply(Effect::Schedule {
             after: remaining,
-            what: timer,
+            timer,
         });
     }
 }

@@ -26,7 +26,7 @@ impl DeviceRecord {
     /// Returns the unconfirmed wills that a connect waits for, because its messages could overtake them.
     pub fn awaited_wills(&self, now: Timestamp) -> impl Iterator<Item = SessionEpoch> {
         let awaited = self.pending_wills.iter().filter(move |pending| {
-            pending.sent && pending.due <= now && now.since(pending.due) < CONNECT_DELAY_MAX
+            pending.sent && pending.due_at <= now && now.since(pending.due_at) < CONNECT_DELAY_MAX
         });
         awaited.map(|pending| pending.epoch)
     }
@@ -46,7 +46,7 @@ impl RecordUpdate<'_> {
 
         let is_lost = matches!(previous.link, Link::Lost { .. });
         let is_cancelled = |will: &Will| is_lost || (resumed && will.delay > 0);
-        let is_delayed = |pending: &PendingWill| !pending.sent && pending.due > self.now;
+        let is_delayed = |pending: &PendingWill| !pending.sent && pending.due_at > self.now;
         if previous.will.as_ref().is_some_and(is_cancelled)
             || (resumed && self.record.pending_wills.iter().any(is_delayed))
         {
@@ -74,13 +74,13 @@ impl RecordUpdate<'_> {
     pub(super) fn settle_delayed_wills(&mut self, resumed: bool) {
         let now = self.now;
         let wills = &mut self.record.pending_wills;
-        wills.retain(|pending| pending.sent || pending.due <= now || !resumed);
-        let due: Vec<_> = wills
+        wills.retain(|pending| pending.sent || pending.due_at <= now || !resumed);
+        let due_epochs: Vec<_> = wills
             .iter()
             .filter(|pending| !pending.sent)
             .map(|pending| pending.epoch)
             .collect();
-        for epoch in due {
+        for epoch in due_epochs {
             self.send_will(epoch);
         }
     }
@@ -89,7 +89,7 @@ impl RecordUpdate<'_> {
         let wills = &self.record.pending_wills;
         if wills
             .iter()
-            .any(|pending| pending.epoch == epoch && pending.due == due)
+            .any(|pending| pending.epoch == epoch && pending.due_at == due)
         {
             self.send_will(epoch);
         }
@@ -103,19 +103,19 @@ impl RecordUpdate<'_> {
         closed_at: Timestamp,
         delay: u32,
     ) {
-        let due = closed_at + Duration::from_secs(delay.into());
+        let due_at = closed_at + Duration::from_secs(delay.into());
         self.push_pending_will(PendingWill {
             epoch,
             will,
-            due,
+            due_at,
             sent: false,
         });
 
-        if due > self.now {
+        if due_at > self.now {
             self.schedule(
                 closed_at,
-                due.since(closed_at),
-                Timer::WillDue { epoch, due },
+                due_at.since(closed_at),
+                Timer::WillDue { epoch, due: due_at },
             );
         } else {
             self.send_will(epoch);
@@ -128,12 +128,14 @@ impl RecordUpdate<'_> {
             if pending.sent {
                 self.after_reply(publish_effect(&pending, self.now));
             } else {
-                let PendingWill { epoch, due, .. } = pending;
+                let PendingWill {
+                    epoch, due_at: due, ..
+                } = pending;
                 let delay_max = Duration::from_secs(pending.will.delay.into());
                 let remaining = due.since(self.now).min(delay_max);
                 self.after_reply(Effect::Schedule {
                     after: remaining,
-                    what: Timer::WillDue { epoch, due },
+                    timer: Timer::WillDue { epoch, due },
                 });
             }
         }

@@ -137,7 +137,7 @@ impl Columns {
     }
 
     /// The headers of the columns that [`Self::patch`] leaves out.
-    pub fn ignored(&self) -> Vec<&str> {
+    pub fn ignored_headers(&self) -> Vec<&str> {
         let mut names = Vec::new();
         for target in &self.0 {
             if let Target::Unknown(name) = target {
@@ -149,7 +149,7 @@ impl Columns {
 
     /// Assigns an attribute to each unknown column, and returns their names.
     pub(super) fn keep_unknown(&mut self) -> Result<Vec<String>, String> {
-        let unknown_headers = self.ignored();
+        let unknown_headers = self.ignored_headers();
         if unknown_headers.len() > ENTRIES_MAX {
             return Err(format!(
                 "the file has {} custom columns, but a device has at most {ENTRIES_MAX} attributes: remove columns",
@@ -188,7 +188,7 @@ impl Columns {
     }
 
     /// Returns the positions of two columns that set the same field.
-    pub(super) fn repeated(&self) -> Option<[usize; 2]> {
+    pub(super) fn duplicate_column(&self) -> Option<[usize; 2]> {
         let mut seen = BTreeMap::new();
         self.0
             .iter()
@@ -209,16 +209,16 @@ impl Columns {
 
     /// Returns the position of a value that has no header.
     pub(super) fn stray_cell(&self, cells: &[String]) -> Option<usize> {
-        let is_unnamed = |at: usize| {
+        let is_unnamed = |index: usize| {
             self.0
-                .get(at)
+                .get(index)
                 .is_none_or(|target| *target == Target::Unnamed)
         };
         // Exports of data frames start with an unnamed row number.
         cells
             .iter()
             .enumerate()
-            .position(|(at, cell)| at > 0 && !cell.is_empty() && is_unnamed(at))
+            .position(|(index, cell)| index > 0 && !cell.is_empty() && is_unnamed(index))
     }
 
     fn cell<'a>(&self, column: &Target, cells: &'a [String]) -> Option<&'a str> {
@@ -252,7 +252,7 @@ impl Columns {
                 Target::Location(field) => patch.set_in("location", field, text.into()),
                 Target::Entry(map, name) => patch.set_in(map, name, text.into()),
                 Target::Groups => patch.set("groups", group_names(&text).collect()),
-                Target::Maintenance => patch.set("maintenance", flag(&text)?.into()),
+                Target::Maintenance => patch.set("maintenance", parse_flag(&text)?.into()),
                 Target::Tags => patch.set_tags(&text),
                 Target::Id
                 | Target::Csr
@@ -335,7 +335,7 @@ fn group_names(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Excel writes booleans in the user's language.
-fn flag(text: &str) -> Result<bool, String> {
+fn parse_flag(text: &str) -> Result<bool, String> {
     match text.to_lowercase().as_str() {
         "true" | "yes" | "1" | "wahr" | "vrai" | "verdadero" => Ok(true),
         "false" | "no" | "0" | "falsch" | "faux" | "falso" => Ok(false),

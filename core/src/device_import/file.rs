@@ -73,7 +73,7 @@ impl DeviceFile {
         let mut columns = Columns::with_csr(&header, find_csr_column(&sheet, cursor, &header));
         let custom_fields = columns.keep_unknown()?;
         let header_at = |index: usize| excerpt(header.get(index).map_or("", String::as_str));
-        if let Some(positions) = columns.repeated() {
+        if let Some(positions) = columns.duplicate_column() {
             let [first, second] = positions.map(header_at);
             return Err(format!(
                 "the two columns `{first}` and `{second}` set the same field: remove or rename one"
@@ -94,10 +94,10 @@ impl DeviceFile {
                 custom_fields.join(", ")
             ));
         }
-        if !columns.ignored().is_empty() {
+        if !columns.ignored_headers().is_empty() {
             notes.push(format!(
                 "These columns of an export are read-only and ignored: {}.",
-                columns.ignored().join(", ")
+                columns.ignored_headers().join(", ")
             ));
         }
 
@@ -154,7 +154,7 @@ impl DeviceFile {
         let mut rows = iter::from_fn(|| self.sheet.next_row(&mut self.cursor, self.header.len()));
         // Concatenated exports repeat the header.
         let row = rows.find(|row| row.cells.as_ref() != Some(&self.header))?;
-        if row.cells.as_deref().is_none_or(has_cut_pem) {
+        if row.cells.as_deref().is_none_or(has_truncated_pem) {
             self.skip_pem();
         }
         Some(row)
@@ -180,13 +180,13 @@ impl DeviceFile {
         if cells.iter().map(String::len).sum::<usize>() > ROW_BYTES_MAX {
             return Err(format!("the row is longer than {ROW_BYTES_MAX} bytes"));
         }
-        if let Some(at) = self.columns.stray_cell(cells) {
+        if let Some(index) = self.columns.stray_cell(cells) {
             return Err(format!(
                 "column {} has a value but no header: name it, or quote values that contain the delimiter",
-                at + 1
+                index + 1
             ));
         }
-        if has_cut_pem(cells) {
+        if has_truncated_pem(cells) {
             return Err("a CSR that spans several lines must be in double quotes".to_owned());
         }
 
@@ -205,9 +205,9 @@ impl DeviceFile {
             format!("invalid device ID: {reason}")
         })?;
         let patch = self.columns.patch(cells)?.into();
-        let first = *self.first_lines.entry(device.clone()).or_insert(line);
-        if first != line {
-            return Err(format!("line {first} has the same ID"));
+        let first_line = *self.first_lines.entry(device.clone()).or_insert(line);
+        if first_line != line {
+            return Err(format!("line {first_line} has the same ID"));
         }
 
         let csr = self.columns.csr(cells).map(str::to_owned);
@@ -250,7 +250,7 @@ fn find_csr_column(sheet: &Sheet, start: Cursor, header: &[String]) -> Option<us
     })
 }
 
-fn has_cut_pem(cells: &[String]) -> bool {
+fn has_truncated_pem(cells: &[String]) -> bool {
     cells
         .iter()
         .any(|cell| cell.starts_with("-----BEGIN") && !cell.contains("-----END"))
@@ -277,15 +277,15 @@ fn read_header(
     cursor: &mut Cursor,
     notes: &mut Vec<String>,
 ) -> Result<Vec<String>, String> {
-    let mut top = Vec::new();
-    while top.len() <= TITLE_ROWS_MAX
+    let mut leading_rows = Vec::new();
+    while leading_rows.len() <= TITLE_ROWS_MAX
         && let Some(row) = sheet.next_row(cursor, usize::MAX)
     {
         let cells = row.cells.unwrap_or_default();
         let has_fields =
             find_header(&cells, &ID_HEADERS).is_some() && Columns::new(&cells).has_fields();
         if has_fields || find_header(&cells, &CERTAIN_ID_HEADERS).is_some() {
-            if !top.is_empty() {
+            if !leading_rows.is_empty() {
                 notes.push(format!(
                     "The lines above the header in line {} are ignored.",
                     row.line
@@ -293,18 +293,18 @@ fn read_header(
             }
             return Ok(cells);
         }
-        top.push(cells);
+        leading_rows.push(cells);
     }
 
     *cursor = Cursor::default();
-    if let Some(first) = top
+    if let Some(first) = leading_rows
         .first()
         .filter(|first| find_header(first.as_slice(), &ID_HEADERS).is_some())
     {
         sheet.next_row(cursor, usize::MAX);
         return Ok(first.clone());
     }
-    if !is_plain_list(&top) {
+    if !is_plain_list(&leading_rows) {
         return Err(
             "the file has no `id` column: add a header row, such as id,type,site".to_owned(),
         );

@@ -46,7 +46,7 @@ fn policies_in(catalog: &Catalog, spec: &JsonObject) -> Vec<Name> {
 }
 
 /// A rollout that replaces the groups of its devices can take them out of any group.
-fn by_regrouping(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
+fn granted_by_regrouping(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
     let Some(edit) = rollout_record_patch(rollout).filter(|edit| edit.get("groups").is_some())
     else {
         return Permissions::none();
@@ -55,7 +55,7 @@ fn by_regrouping(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
     let all_policies: Vec<_> = groups
         .flat_map(|(_, group)| Group::from_resource(group).policies)
         .collect();
-    by_groups(catalog, &names(edit, "groups"), Vec::new())
+    granted_by_groups(catalog, &names(edit, "groups"), Vec::new())
         .union(Permissions::for_removing_policies(catalog, &all_policies))
 }
 
@@ -109,7 +109,7 @@ fn rollout_record_patch(rollout: &JsonObject) -> Option<&JsonObject> {
     rollout.get("action")?.as_object()?.get("edit")?.as_object()
 }
 
-fn by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
+fn granted_by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
     let owner = spec.get("user").and_then(Json::as_str);
     let owner = owner.and_then(|name| Name::parse(name).ok());
     let owner = owner.and_then(|name| catalog.get(Kind::User, &name));
@@ -132,16 +132,18 @@ fn by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
 
 fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissions {
     match kind {
-        Kind::Role => Permissions::from_role_spec(catalog, spec).union(by_mqtt_role(catalog, spec)),
+        Kind::Role => {
+            Permissions::from_role_spec(catalog, spec).union(granted_by_mqtt_role(catalog, spec))
+        },
         Kind::User => {
             let roles = roles(spec);
             let stored = roles
                 .iter()
                 .filter_map(|role| catalog.get(Kind::Role, role));
-            let by_mqtt = stored.map(|role| by_mqtt_role(catalog, &role.fields()));
+            let by_mqtt = stored.map(|role| granted_by_mqtt_role(catalog, &role.fields()));
             by_mqtt.fold(Permissions::from_roles(catalog, &roles), Permissions::union)
         },
-        Kind::Token => by_token(catalog, spec).union(by_mqtt_token(catalog, spec)),
+        Kind::Token => granted_by_token(catalog, spec).union(granted_by_mqtt_token(catalog, spec)),
         // An authorizer receives passwords at any address, and can grant any policy.
         Kind::Authorizer => {
             Permissions::fleet_wide().union(Permissions::from_predicate(|area, verb| {
@@ -150,8 +152,8 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
         },
         Kind::Sink => used_by_sink(spec),
         Kind::Rollout => used_by_rollout(spec)
-            .union(by_regrouping(catalog, spec))
-            .union(by_bulk_edit(catalog, spec)),
+            .union(granted_by_regrouping(catalog, spec))
+            .union(granted_by_bulk_edit(catalog, spec)),
         Kind::Channel => used_by_channel(),
         // A rule's alerts can count and list any device.
         Kind::AlertRule => {
@@ -166,12 +168,12 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
         }),
         Kind::Rule => used_by_rule(spec),
         Kind::Profile => used_by_profile(),
-        Kind::Group => by_groups(catalog, &names(spec, "parent"), names(spec, "policies")),
+        Kind::Group => granted_by_groups(catalog, &names(spec, "parent"), names(spec, "policies")),
         Kind::Policy => {
             let spec = Json::Object(spec.clone()).to_text();
             Permissions::for_policy_document(&Kind::Policy.redact(&spec), Holder::Device(None))
         },
-        Kind::Template => by_template_spec(catalog, spec),
+        Kind::Template => granted_by_template_spec(catalog, spec),
         // The holder of a CA's key can sign a certificate for any device.
         Kind::Authority => Permissions::fleet_wide(),
         Kind::Site
@@ -185,7 +187,7 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
     }
 }
 
-fn by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {
+fn granted_by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {
     let resource = Resource {
         spec: Json::Object(spec.clone()).to_text(),
         revision: 0,
@@ -194,11 +196,11 @@ fn by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {
     };
     let template = Template::from_resource(&resource);
     template.map_or_else(Permissions::none, |template| {
-        by_template(catalog, &template)
+        granted_by_template(catalog, &template)
     })
 }
 
-fn by_bulk_edit(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
+fn granted_by_bulk_edit(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
     let edit = rollout_record_patch(rollout);
     let is_edited = |field| edit.is_some_and(|edit| edit.get(field).is_some());
     Permissions::for_variables(catalog, |variable| {
@@ -211,18 +213,18 @@ fn by_bulk_edit(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
 }
 
 /// A signing token can connect over WebSocket with the policies of its roles.
-fn by_mqtt_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
+fn granted_by_mqtt_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
     let policies = token::read(&Spec::new(spec)).map(|token| token.mqtt_policies(catalog));
     Permissions::for_policies(catalog, &policies.unwrap_or_default(), Holder::Any)
 }
 
 /// The users of a role can connect over MQTT with its policy.
-fn by_mqtt_role(catalog: &Catalog, role: &JsonObject) -> Permissions {
+fn granted_by_mqtt_role(catalog: &Catalog, role: &JsonObject) -> Permissions {
     Permissions::for_policies(catalog, &names(role, "policy"), Holder::Any)
 }
 
 /// Group policies are equivalent to policies on the certificates of the group's devices.
-fn by_groups(catalog: &Catalog, groups: &[Name], mut policies: Vec<Name>) -> Permissions {
+fn granted_by_groups(catalog: &Catalog, groups: &[Name], mut policies: Vec<Name>) -> Permissions {
     policies.extend(
         groups
             .iter()
@@ -240,7 +242,7 @@ fn by_groups(catalog: &Catalog, groups: &[Name], mut policies: Vec<Name>) -> Per
 }
 
 /// The permissions that devices can get from a provisioning template.
-pub(crate) fn by_template(catalog: &Catalog, template: &Template) -> Permissions {
+pub(crate) fn granted_by_template(catalog: &Catalog, template: &Template) -> Permissions {
     let document = &template.document;
     // Parameters can choose these, so they cannot be checked in advance.
     if document.has_variable_policies() || document.has_groups() && catalog.has_group_policies() {

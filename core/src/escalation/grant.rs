@@ -107,7 +107,7 @@ impl Permissions {
             },
             Grant::DetachInline(document) => self.check_inline_removal(document),
             Grant::Claim(template) => self.require(
-                &catalog_changes::by_template(catalog, template),
+                &catalog_changes::granted_by_template(catalog, template),
                 "creating a claim for this template",
             ),
             Grant::SharedName(name) => self.require(
@@ -127,7 +127,7 @@ impl Permissions {
     }
 
     fn check_inline_removal(&self, document: &str) -> Result<(), EscalationError> {
-        if Policy::parse(document).is_ok_and(|policy| !policy.denies()) {
+        if Policy::parse(document).is_ok_and(|policy| !policy.has_deny()) {
             return Ok(());
         }
         self.require(

@@ -90,7 +90,7 @@ impl Permissions {
             let policy = catalog.get(Kind::Policy, name)?;
             Policy::parse(&Kind::Policy.redact(&policy.spec)).ok()
         });
-        if policies.any(|policy| policy.denies()) {
+        if policies.any(|policy| policy.has_deny()) {
             Self::fleet_wide()
         } else {
             Self::none()

@@ -29,7 +29,7 @@ pub struct Filter {
 impl Filter {
     /// Checks every condition except `devices`.
     pub fn matches(&self, event: &Event) -> bool {
-        let part = &event.known;
+        let part = &event.merged;
         let time = event.time();
         self.device
             .as_ref()
@@ -49,7 +49,8 @@ pub struct Position {
     /// The sequence number within the shard.
     pub number: u64,
     /// A hash of the device ID. It breaks ties between shards.
-    device: u32,
+    #[serde(rename = "device")]
+    device_hash: u32,
 }
 
 impl Position {
@@ -57,7 +58,7 @@ impl Position {
         Self {
             time: event.time(),
             number: event.number,
-            device: crc32fast::hash(event.device.as_str().as_bytes()),
+            device_hash: crc32fast::hash(event.device.as_str().as_bytes()),
         }
     }
 
@@ -74,25 +75,31 @@ impl Position {
         let time = !self.time.millis();
         let number = !self.number;
         let mut key = [time.to_be_bytes(), number.to_be_bytes()].concat();
-        key.extend((!self.device).to_be_bytes());
+        key.extend((!self.device_hash).to_be_bytes());
         key
     }
 
     /// Decodes the output of [`Self::key`].
     pub fn from_key(key: &[u8]) -> Option<Self> {
         let (time, rest) = key.split_first_chunk()?;
-        let (number, device) = rest.split_first_chunk()?;
+        let (number, device_hash) = rest.split_first_chunk()?;
         Some(Self {
             time: Timestamp::from_millis(!u64::from_be_bytes(*time)),
             number: !u64::from_be_bytes(*number),
-            device: !u32::from_be_bytes(device.try_into().ok()?),
+            device_hash: !u32::from_be_bytes(device_hash.try_into().ok()?),
         })
     }
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}", self.time.millis(), self.number, self.device)
+        write!(
+            f,
+            "{}-{}-{}",
+            self.time.millis(),
+            self.number,
+            self.device_hash
+        )
     }
 }
 
@@ -105,7 +112,7 @@ impl FromStr for Position {
         Ok(Self {
             time: Timestamp::from_millis(next().parse()?),
             number: next().parse()?,
-            device: next().parse()?,
+            device_hash: next().parse()?,
         })
     }
 }

@@ -56,7 +56,8 @@ pub enum MediaLocation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MediaFile {
     pub id: FileId,
-    pub place: MediaLocation,
+    #[serde(rename = "place")]
+    pub location: MediaLocation,
 }
 
 /// A picture, recording or segment, stored as a byte range of a media file.

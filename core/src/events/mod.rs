@@ -42,24 +42,25 @@ pub struct Event {
     /// The arrival time of the first part.
     pub received_at: Timestamp,
     /// The merge of all parts.
-    pub known: EventPart,
+    #[serde(rename = "known")]
+    pub merged: EventPart,
 }
 
 impl Event {
     /// Returns the device's timestamp, or else the arrival time.
     pub fn time(&self) -> Timestamp {
-        self.known.at.unwrap_or(self.received_at)
+        self.merged.at.unwrap_or(self.received_at)
     }
 
     /// Returns the files that store the attachments.
     pub fn files(&self) -> BTreeSet<MediaFile> {
-        self.known.files()
+        self.merged.files()
     }
 
     /// Removes the attachments stored in a file. An event outlives its files.
     #[must_use]
     pub fn without_file(mut self, file: FileId) -> Self {
-        let attachments = &mut self.known.attachments;
+        let attachments = &mut self.merged.attachments;
         attachments.retain(|_, attachment| attachment.file.id != file);
         self
     }
@@ -67,7 +68,7 @@ impl Event {
     /// Returns JSON that is safe for destinations where it cannot be erased: the ID, plus the data
     /// unless the event is about a person.
     pub fn anonymized_json(&self) -> String {
-        let part = &self.known;
+        let part = &self.merged;
         let data = part.person.is_none().then(|| part.data.fields());
         let confidence = part.confidence.map(Confidence::get);
         serde_json::json!({ "event_id": part.id, "confidence": confidence, "data": data })
@@ -77,8 +78,8 @@ impl Event {
     /// Returns the kind if this change set it. An event is announced once, when its kind becomes
     /// known.
     pub fn newly_set_kind(&self, before: Option<&Self>) -> Option<&str> {
-        let was_unnamed = before.is_none_or(|before| before.known.kind.is_none());
-        self.known.kind.as_deref().filter(|_| was_unnamed)
+        let was_unnamed = before.is_none_or(|before| before.merged.kind.is_none());
+        self.merged.kind.as_deref().filter(|_| was_unnamed)
     }
 }
 
@@ -157,15 +158,15 @@ pub fn merge(
             number,
             revision: number,
             received_at: now,
-            known: part,
+            merged: part,
         }));
     };
 
-    let merged = existing.known.clone().merge(part)?;
-    Ok((merged != existing.known).then(|| Event {
+    let merged = existing.merged.clone().merge(part)?;
+    Ok((merged != existing.merged).then(|| Event {
         device: device.clone(),
         revision: number,
-        known: merged,
+        merged,
         ..*existing
     }))
 }

@@ -10,10 +10,12 @@ use super::{Attachment, Event, EventPart, MediaFile};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
     /// The number of the event.
-    pub event: u64,
+    #[serde(rename = "event")]
+    pub event_number: u64,
     /// An attachment is replaced only while it refers to this file. That makes a retry harmless,
     /// and an expired attachment does not return.
-    pub old: MediaFile,
+    #[serde(rename = "old")]
+    pub old_file: MediaFile,
     pub attachments: BTreeMap<String, Attachment>,
 }
 
@@ -21,13 +23,13 @@ impl Replacement {
     /// Lists the attachments of `part` that a merge discarded because `event` already had their
     /// names, by the file that the event refers to.
     pub fn for_repeated(event: &Event, part: &EventPart) -> Vec<Self> {
-        if event.known.conflicts_with(part) {
+        if event.merged.conflicts_with(part) {
             return Vec::new();
         }
 
         let mut by_file = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (name, new) in &part.attachments {
-            let old = event.known.attachments.get(name);
+            let old = event.merged.attachments.get(name);
             if let Some(old) = old.filter(|old| old.file != new.file) {
                 by_file
                     .entry(old.file)
@@ -37,8 +39,8 @@ impl Replacement {
         }
 
         let replacement = |(old, attachments)| Self {
-            event: event.number,
-            old,
+            event_number: event.number,
+            old_file: old,
             attachments,
         };
         by_file.into_iter().map(replacement).collect()
@@ -46,9 +48,9 @@ impl Replacement {
 
     /// Returns the changed event. It keeps its revision, because it has no new content.
     pub fn apply(&self, mut event: Event) -> Event {
-        for (name, attachment) in &mut event.known.attachments {
+        for (name, attachment) in &mut event.merged.attachments {
             if let Some(new) = self.attachments.get(name)
-                && attachment.file == self.old
+                && attachment.file == self.old_file
             {
                 attachment.clone_from(new);
             }

@@ -16,7 +16,7 @@ fn data(members: &Value) -> Data {
 fn with_file(name: &str, nonce: u64) -> EventPart {
     let file = MediaFile {
         id: FileId { at: NOW, nonce },
-        place: MediaLocation::Bucket,
+        location: MediaLocation::Bucket,
     };
     let attachment = Attachment {
         file,
@@ -63,7 +63,7 @@ proptest! {
     fn parts_in_any_order_and_twice_make_the_same_event(
         parts in Just([sample_parts(), sample_parts()].concat()).prop_shuffle(),
     ) {
-        let (mut shuffled, mut ordered) = (merge_all(parts).known, merge_all(sample_parts()).known);
+        let (mut shuffled, mut ordered) = (merge_all(parts).merged, merge_all(sample_parts()).merged);
         prop_assert_eq!(shuffled.data.fields(), ordered.data.fields());
         (shuffled.data, ordered.data) = Default::default();
         prop_assert_eq!(shuffled, ordered);
@@ -73,7 +73,7 @@ proptest! {
     fn keys_of_positions_have_the_latest_first(one: (u64, u64), other: (u64, u64)) {
         let position = |(time, number)| {
             let mut event = merge_all(sample_parts());
-            (event.known.at, event.number) = (Some(Timestamp::from_millis(time)), number);
+            (event.merged.at, event.number) = (Some(Timestamp::from_millis(time)), number);
             Position::from_event(&event)
         };
         let (one, other) = (position(one), position(other));

@@ -8,16 +8,17 @@ use super::{Event, EventError, Limits};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The first revision that was counted. Deleting an older event must not subtract bytes that were never added.
-    since: u64,
+    #[serde(rename = "since")]
+    first_revision: u64,
     event_bytes: u64,
     media_bytes: u64,
 }
 
 impl Usage {
     /// Counts events from this revision on.
-    pub const fn since(revision: u64) -> Self {
+    pub const fn from_revision(revision: u64) -> Self {
         Self {
-            since: revision,
+            first_revision: revision,
             event_bytes: 0,
             media_bytes: 0,
         }
@@ -29,7 +30,7 @@ impl Usage {
         let (old, old_media) = self.size(before);
         let (new, new_media) = self.size(after);
         Self {
-            since: self.since,
+            first_revision: self.first_revision,
             event_bytes: self.event_bytes.saturating_sub(old) + new,
             media_bytes: self.media_bytes.saturating_sub(old_media) + new_media,
         }
@@ -54,8 +55,8 @@ impl Usage {
     }
 
     fn size(self, event: Option<&Event>) -> (u64, u64) {
-        let counted = event.filter(|event| event.revision >= self.since);
-        counted.map_or((0, 0), |Event { known: part, .. }| {
+        let counted = event.filter(|event| event.revision >= self.first_revision);
+        counted.map_or((0, 0), |Event { merged: part, .. }| {
             let media = part
                 .attachments
                 .values()
@@ -85,7 +86,7 @@ mod tests {
             number: revision,
             revision,
             received_at: Timestamp::default(),
-            known: EventPart {
+            merged: EventPart {
                 data: Data::from_fields(&members).unwrap(),
                 ..EventPart::new(EventId::parse("e").unwrap())
             },
@@ -99,8 +100,11 @@ mod tests {
             ..Limits::default()
         };
         let (older, first, second) = (event(5), event(10), event(11));
-        assert_eq!(Usage::since(10).check_quotas(None, &first, limits), Ok(()));
-        let usage = Usage::since(10).replacing(None, Some(&first));
+        assert_eq!(
+            Usage::from_revision(10).check_quotas(None, &first, limits),
+            Ok(())
+        );
+        let usage = Usage::from_revision(10).replacing(None, Some(&first));
         let usage = usage.replacing(Some(&older), None);
         let full = Err(EventError::EventQuota(150));
         assert_eq!(usage.check_quotas(None, &second, limits), full);

@@ -101,7 +101,9 @@ impl Baseline {
                 _ => continue,
             }
             if !edit.things.is_empty() && !self.has_edit(&edit.policy) {
-                self.withdrawals.inherited.insert(edit.policy.clone());
+                self.withdrawals
+                    .inherited_policies
+                    .insert(edit.policy.clone());
             }
         }
     }

@@ -16,21 +16,26 @@ pub const UNATTACHED_LINK: &str = "*";
 pub(super) struct Withdrawals {
     is_disabled: bool,
     /// Field names of detached things.
-    things: BTreeSet<String>,
+    #[serde(rename = "things")]
+    detached_things: BTreeSet<String>,
     /// Policies with a `Deny` that a user has attached.
     denials: BTreeSet<String>,
     /// Policies of the source that a user has detached or edited.
-    narrowed: BTreeSet<String>,
+    #[serde(rename = "narrowed")]
+    narrowed_policies: BTreeSet<String>,
     /// The certificate changed before it had a baseline, so `narrowed` and `things` may be incomplete.
     is_unrecorded: bool,
     /// The policies that it has had since a user detached or edited one.
-    kept: BTreeSet<String>,
+    #[serde(rename = "kept")]
+    retained_policies: BTreeSet<String>,
     /// Its field names at the first withdrawal.
-    former: BTreeSet<String>,
+    #[serde(rename = "former")]
+    former_fields: BTreeSet<String>,
     /// The source that has deleted it.
     retired_by: Option<SourceId>,
     /// Policies whose edit comes from a predecessor.
-    pub(super) inherited: BTreeSet<String>,
+    #[serde(rename = "inherited")]
+    pub(super) inherited_policies: BTreeSet<String>,
     /// The certificate whose withdrawal keeps access from this one.
     blocker: Option<String>,
     /// Descriptions of the withdrawals that an operator has waived for this certificate.
@@ -142,14 +147,14 @@ impl Baseline {
 
         let things = self.hashes.keys().filter(|field| field.starts_with(THING));
         withdrawals
-            .things
+            .detached_things
             .extend(things.filter(|field| !local.contains_key(*field)).cloned());
 
         let is_imported = |name: &str| self.hashes.contains_key(&format!("{POLICY} {name}"));
         // An inactive certificate gets the source's attachments unchecked, so they end no withdrawal.
         if is_active(local) {
             withdrawals
-                .things
+                .detached_things
                 .retain(|field| !local.contains_key(field));
             withdrawals
                 .denials
@@ -162,21 +167,21 @@ impl Baseline {
         }
 
         let is_first = self.hashes.is_empty()
-            || (withdrawals.narrowed.is_empty() && !withdrawals.is_unrecorded);
+            || (withdrawals.narrowed_policies.is_empty() && !withdrawals.is_unrecorded);
         withdrawals
-            .narrowed
+            .narrowed_policies
             .extend(self.edits.keys().filter(|name| is_imported(name)).cloned());
         withdrawals
-            .narrowed
+            .narrowed_policies
             .retain(|name| self.edits.contains_key(name));
         withdrawals
-            .inherited
+            .inherited_policies
             .retain(|name| self.edits.contains_key(name));
-        if withdrawals.narrowed.is_empty() && !withdrawals.is_unrecorded {
-            withdrawals.kept.clear();
+        if withdrawals.narrowed_policies.is_empty() && !withdrawals.is_unrecorded {
+            withdrawals.retained_policies.clear();
         } else if is_first || is_active(local) {
             withdrawals
-                .kept
+                .retained_policies
                 .extend(names_in(local, POLICY).map(|(name, _)| name.to_owned()));
         }
         self.track_former_fields(local);
@@ -191,9 +196,10 @@ impl Baseline {
 
     fn track_former_fields(&mut self, local: &Fields) {
         if !self.has_withdrawal() {
-            self.withdrawals.former.clear();
-        } else if self.withdrawals.former.is_empty() {
-            self.withdrawals.former = self.hashes.keys().chain(local.keys()).cloned().collect();
+            self.withdrawals.former_fields.clear();
+        } else if self.withdrawals.former_fields.is_empty() {
+            self.withdrawals.former_fields =
+                self.hashes.keys().chain(local.keys()).cloned().collect();
         }
     }
 
@@ -205,7 +211,9 @@ impl Baseline {
     /// Counts a lost thing as detached by a user, unless the baseline covers all changes.
     pub fn track_lost_thing(&mut self, thing: &str) {
         if self.hashes.is_empty() || self.withdrawals.is_unrecorded {
-            self.withdrawals.things.insert(format!("{THING} {thing}"));
+            self.withdrawals
+                .detached_things
+                .insert(format!("{THING} {thing}"));
         }
     }
 
@@ -214,19 +222,26 @@ impl Baseline {
     }
 
     pub fn has_withdrawal(&self) -> bool {
-        let own = &self.withdrawals;
-        let sets = [&own.things, &own.denials, &own.narrowed];
-        own.is_disabled || own.is_unrecorded || sets.iter().any(|set| !set.is_empty())
+        let withdrawals = &self.withdrawals;
+        let sets = [
+            &withdrawals.detached_things,
+            &withdrawals.denials,
+            &withdrawals.narrowed_policies,
+        ];
+        withdrawals.is_disabled
+            || withdrawals.is_unrecorded
+            || sets.iter().any(|set| !set.is_empty())
     }
 
     /// Identifies the new certificates of a source that may undo a withdrawal without sharing a thing.
     /// A link is [`UNATTACHED_LINK`], or the name of a policy that both certificates have.
     pub fn links(&self, source: &SourceId) -> Vec<String> {
-        let own = &self.withdrawals;
+        let withdrawals = &self.withdrawals;
         let is_related = if self.has_source() {
             self.is_from(source)
         } else {
-            own.retired_by
+            withdrawals
+                .retired_by
                 .as_ref()
                 .is_none_or(|other| other.is_same(source))
         };
@@ -235,9 +250,15 @@ impl Baseline {
         }
 
         let mut links = vec![UNATTACHED_LINK.to_owned()];
-        let had_thing = own.former.iter().any(|field| field.starts_with(THING));
-        if !had_thing && (own.is_disabled || !own.denials.is_empty()) {
-            let policies = own.former.iter().filter_map(|field| field.split_once(' '));
+        let had_thing = withdrawals
+            .former_fields
+            .iter()
+            .any(|field| field.starts_with(THING));
+        if !had_thing && (withdrawals.is_disabled || !withdrawals.denials.is_empty()) {
+            let policies = withdrawals
+                .former_fields
+                .iter()
+                .filter_map(|field| field.split_once(' '));
             links.extend(policies.map(|(_, name)| name.to_owned()));
         }
         links
@@ -254,7 +275,7 @@ impl Baseline {
             return Some("was deactivated, revoked or deleted".to_owned());
         }
         if let Some(thing) = withdrawals
-            .things
+            .detached_things
             .iter()
             .find(|field| successor.contains_key(*field))
         {
@@ -267,14 +288,14 @@ impl Baseline {
             return Some(format!("got a Deny ({})", denials.join(", ")));
         }
 
-        if withdrawals.narrowed.is_empty() && !withdrawals.is_unrecorded {
+        if withdrawals.narrowed_policies.is_empty() && !withdrawals.is_unrecorded {
             return None;
         }
         // An unknown policy may be the edited one under a new name.
         let (name, _) = names_in(gained_policies, POLICY).find(|(name, document)| {
             match self.edits.get(*name) {
                 Some(edit) => edit.document.as_deref() != Some(*document),
-                None => !withdrawals.kept.contains(*name),
+                None => !withdrawals.retained_policies.contains(*name),
             }
         })?;
         Some(format!("lacks the source's policy {name}, and was changed"))
@@ -291,11 +312,11 @@ impl Baseline {
 
     /// Restores, after [`Self::overwrite`], the withdrawals that users have made on other certificates.
     pub fn keep_inherited(&mut self, before: &Self) {
-        let own = &mut self.withdrawals;
-        own.blocker.clone_from(&before.withdrawals.blocker);
-        own.waived.clone_from(&before.withdrawals.waived);
+        let withdrawals = &mut self.withdrawals;
+        withdrawals.blocker.clone_from(&before.withdrawals.blocker);
+        withdrawals.waived.clone_from(&before.withdrawals.waived);
         for (name, edit) in &before.edits {
-            if !before.withdrawals.inherited.contains(name) {
+            if !before.withdrawals.inherited_policies.contains(name) {
                 continue;
             }
             let field = format!("{POLICY} {name}");
@@ -303,7 +324,7 @@ impl Baseline {
                 self.hashes.insert(field, *hash);
             }
             self.edits.insert(name.clone(), edit.clone());
-            own.inherited.insert(name.clone());
+            withdrawals.inherited_policies.insert(name.clone());
         }
     }
 

@@ -25,7 +25,8 @@ pub struct MapView {
     pub sites: BTreeMap<String, Position>,
     /// Overrides the current states, to show an earlier time. `None` means that the device did not
     /// exist yet.
-    pub earlier: BTreeMap<DeviceId, Option<Presence>>,
+    #[serde(rename = "earlier")]
+    pub past_presence: BTreeMap<DeviceId, Option<Presence>>,
 }
 
 /// The devices in a square of the grid.
@@ -80,7 +81,7 @@ impl MapView {
             corners: (south_west, north_east),
             level: level.unwrap_or_default(),
             sites: BTreeMap::new(),
-            earlier: BTreeMap::new(),
+            past_presence: BTreeMap::new(),
         }
     }
 
@@ -168,7 +169,12 @@ impl DeviceMap {
         let Some(square) = view.square(position) else {
             return;
         };
-        let Some(presence) = view.earlier.get(device).copied().unwrap_or(Some(current)) else {
+        let Some(presence) = view
+            .past_presence
+            .get(device)
+            .copied()
+            .unwrap_or(Some(current))
+        else {
             return;
         };
 
@@ -302,7 +308,7 @@ mod tests {
     fn a_view_may_cross_the_antimeridian_and_show_an_earlier_time() {
         let mut view = view("-20,170", "0,-170", 8);
         let isle = DeviceId::parse("e").unwrap();
-        view.earlier.insert(isle, Some(Presence::Online));
+        view.past_presence.insert(isle, Some(Presence::Online));
         let counts = checked_map(&view, "*").clusters.into_values();
         assert_eq!(
             counts.map(|one| one.counts).collect::<Vec<_>>(),

@@ -60,7 +60,7 @@ pub struct Index {
     /// Ends at the last device with a position, because many fleets have none.
     positions: Vec<Option<Position>>,
     /// Unused device numbers.
-    free: Vec<u32>,
+    free_numbers: Vec<u32>,
     /// Device numbers sorted by device ID.
     order: Vec<u32>,
     present: BitSet,
@@ -90,7 +90,7 @@ impl Index {
             Err(index) => self.allocate(index, device),
         };
 
-        self.set_condition(
+        self.set_status(
             number,
             Some(StatusFlags::from_record(
                 queryable.record,
@@ -98,12 +98,12 @@ impl Index {
             )),
         );
         if let Some(changed_at) = self.changed_at.get_mut(number as usize) {
-            *changed_at = connection_changed(queryable);
+            *changed_at = connection_changed_at(queryable);
         }
         self.set_position(number as usize, queryable.record.attributes.position());
 
         let mut values = Vec::with_capacity(2 * FIELDS.len());
-        each_value(queryable, &mut |field, value| {
+        for_each_value(queryable, &mut |field, value| {
             values.push(self.values.intern(field, value));
         });
         values.sort_unstable();
@@ -139,7 +139,7 @@ impl Index {
 
     fn set_position(&mut self, number: usize, position: Option<Position>) {
         while position.is_some() && self.positions.len() <= number {
-            push(&mut self.positions, None);
+            push_with_small_growth(&mut self.positions, None);
         }
         if let Some(slot) = self.positions.get_mut(number) {
             *slot = position;
@@ -157,8 +157,8 @@ impl Index {
         };
 
         self.present.remove(number);
-        self.set_condition(number, None);
-        self.free.push(number);
+        self.set_status(number, None);
+        self.free_numbers.push(number);
         self.heap_bytes -= size_of_val(&*removed.values);
         for value in &removed.values {
             self.values.remove(*value, number);
@@ -169,7 +169,8 @@ impl Index {
     /// Estimates the memory use, excluding the device IDs, which are shared.
     pub fn bytes(&self) -> usize {
         let bytes_per_device = size_of::<Option<Entry>>() + size_of::<f64>();
-        let number_bytes = (self.order.capacity() + self.free.capacity()) * size_of::<u32>();
+        let number_bytes =
+            (self.order.capacity() + self.free_numbers.capacity()) * size_of::<u32>();
         self.devices.capacity() * bytes_per_device
             + number_bytes
             + self.positions.capacity() * size_of::<Option<Position>>()
@@ -202,15 +203,15 @@ impl Index {
             last_seen: None,
         });
 
-        let number = if let Some(number) = self.free.pop() {
+        let number = if let Some(number) = self.free_numbers.pop() {
             if let Some(slot) = self.devices.get_mut(number as usize) {
                 *slot = entry;
             }
             number
         } else {
             let number = u32::try_from(self.devices.len()).unwrap_or(u32::MAX);
-            push(&mut self.devices, entry);
-            push(&mut self.changed_at, f64::NAN);
+            push_with_small_growth(&mut self.devices, entry);
+            push_with_small_growth(&mut self.changed_at, f64::NAN);
             number
         };
 
@@ -222,7 +223,7 @@ impl Index {
         number
     }
 
-    fn set_condition(&mut self, number: u32, mut next: Option<StatusFlags>) {
+    fn set_status(&mut self, number: u32, mut next: Option<StatusFlags>) {
         for (status, devices) in &mut self.by_status {
             if next.take_if(|next| next == status).is_some() {
                 devices.insert(number);
@@ -245,7 +246,7 @@ impl Index {
 }
 
 /// Visits the indexed values of a device. `None` marks a value that is not indexed.
-fn each_value(device: &QueryableDevice<'_>, visit: &mut dyn FnMut(Field, Option<Value<'_>>)) {
+fn for_each_value(device: &QueryableDevice<'_>, visit: &mut dyn FnMut(Field, Option<Value<'_>>)) {
     for field in FIELDS {
         device.any(&field, &mut |value| {
             visit(field.clone(), Some(value));
@@ -260,9 +261,9 @@ fn each_value(device: &QueryableDevice<'_>, visit: &mut dyn FnMut(Field, Option<
 
     let tags = attributes.tags.iter();
     let tags = tags.map(|(name, value)| (Field::Tag(name.as_str().into()), value));
-    let free = attributes.free.iter();
-    let free = free.map(|(name, value)| (Field::Attribute(name.as_str().into()), value));
-    for (index, (field, value)) in tags.chain(free).enumerate() {
+    let free_form = attributes.free_form.iter();
+    let free_form = free_form.map(|(name, value)| (Field::Attribute(name.as_str().into()), value));
+    for (index, (field, value)) in tags.chain(free_form).enumerate() {
         if index < ENTRIES_MAX {
             visit(field, Some(Value::Text(value)));
         } else if matches!(field, Field::Tag(_)) {
@@ -273,7 +274,7 @@ fn each_value(device: &QueryableDevice<'_>, visit: &mut dyn FnMut(Field, Option<
     }
 }
 
-fn connection_changed(device: &QueryableDevice<'_>) -> f64 {
+fn connection_changed_at(device: &QueryableDevice<'_>) -> f64 {
     let mut changed_at = f64::NAN;
     device.any(&Field::ConnectionChanged, &mut |value| {
         if let Value::Number(millis) = value {
@@ -289,7 +290,7 @@ fn has(values: &[u32], value: u32) -> bool {
 }
 
 /// Pushes with a small growth factor. Doubling could waste half the space for a million devices.
-fn push<T>(list: &mut Vec<T>, value: T) {
+fn push_with_small_growth<T>(list: &mut Vec<T>, value: T) {
     if list.len() == list.capacity() {
         list.reserve_exact(growth_step(list.len()));
     }

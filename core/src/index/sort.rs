@@ -156,9 +156,9 @@ impl Index {
     pub(super) fn sort_keys(&self, devices: &BitSet, field: SortField) -> Vec<SortKey> {
         let mut texts = match field {
             SortField::Id | SortField::Since | SortField::LastSeen => Vec::new(),
-            SortField::Site => self.texts(&Field::Site),
-            SortField::Type => self.texts(&Field::Type),
-            SortField::State => self.texts(&Field::State),
+            SortField::Site => self.text_sort_values(&Field::Site),
+            SortField::Type => self.text_sort_values(&Field::Type),
+            SortField::State => self.text_sort_values(&Field::State),
         };
 
         let key = |number: u32| {
@@ -181,7 +181,7 @@ impl Index {
     }
 
     /// The values of a text field, by device number. No site or type is too long for the index.
-    fn texts(&self, field: &Field) -> Vec<Option<SortValue>> {
+    fn text_sort_values(&self, field: &Field) -> Vec<Option<SortValue>> {
         let mut texts = vec![None; self.devices.len()];
         let mut set = |number: u32, text: &SortValue| {
             if let Some(slot) = texts.get_mut(number as usize) {

@@ -15,7 +15,7 @@ use crate::{
 struct VerdictSets {
     population: BitSet,
     affected: BitSet,
-    by_cluster: BitSet,
+    cluster_caused: BitSet,
     uncertain: BitSet,
     /// A subset of `uncertain`.
     no_data: BitSet,
@@ -30,7 +30,7 @@ impl VerdictSets {
             DeviceVerdict::Healthy => {},
             DeviceVerdict::Uncertain => add(&mut self.uncertain),
             DeviceVerdict::Uncounted => add(&mut self.uncounted),
-            DeviceVerdict::Awaited => add(&mut self.by_cluster),
+            DeviceVerdict::MetricPending => add(&mut self.cluster_caused),
             DeviceVerdict::NoData => {
                 add(&mut self.uncertain);
                 add(&mut self.no_data);
@@ -38,7 +38,7 @@ impl VerdictSets {
             DeviceVerdict::Affected => add(&mut self.affected),
             DeviceVerdict::AffectedByCluster => {
                 add(&mut self.affected);
-                add(&mut self.by_cluster);
+                add(&mut self.cluster_caused);
             },
         }
     }
@@ -62,7 +62,7 @@ impl Index {
         } = self.probe_population(probe, group_by);
 
         let mut verdicts = VerdictSets::default();
-        match &probe.concern {
+        match &probe.condition {
             DeviceCondition::Offline => self.classify_by_presence(&population, now, &mut verdicts),
             DeviceCondition::Matches(query) => {
                 let mut query_sets = self.evaluate(query.tree(), true, &|_, _| None);
@@ -121,13 +121,13 @@ impl Index {
 
     /// Returns the devices that the probe covers.
     fn probe_population(&self, probe: &Probe, group_by: Option<&Field>) -> MatchSets {
-        let mut population = match &probe.among {
+        let mut population = match &probe.devices {
             Some(filter) => self.evaluate(filter.tree(), true, &|_, _| None),
             None => self.match_all(),
         };
 
         for (status, devices) in &self.by_status {
-            let is_new = status.presence() == Presence::Never && probe.concern.metric().is_none();
+            let is_new = status.presence() == Presence::Never && probe.condition.metric().is_none();
             if is_new || status.is_in_maintenance() {
                 population.matching.difference_with(devices);
                 population.undecided.difference_with(devices);
@@ -187,8 +187,8 @@ impl Index {
         }
 
         count.affected = count_in(&verdicts.affected);
-        count.unsure = count_in(&verdicts.uncertain);
-        count.by_us = count_in(&verdicts.by_cluster);
+        count.uncertain = count_in(&verdicts.uncertain);
+        count.cluster_caused = count_in(&verdicts.cluster_caused);
         if count.affected > 0 && !groups.has_examples(value) {
             let mut affected = BitSet::default();
             postings.add_to(&mut affected);
@@ -197,7 +197,7 @@ impl Index {
             count.examples = examples.map(|number| self.id(number).to_owned()).collect();
         }
 
-        if groups.tracked.is_some() && count.affected + count.unsure > 0 {
+        if groups.tracked.is_some() && count.affected + count.uncertain > 0 {
             self.report_devices(value, postings, verdicts, groups);
         }
         groups.add(value, count);

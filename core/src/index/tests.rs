@@ -88,7 +88,7 @@ fn attributes() -> impl Strategy<Value = Attributes> {
                 region,
                 groups: groups.collect(),
                 tags,
-                free,
+                free_form: free,
                 ..more
             }
         },
@@ -237,10 +237,10 @@ proptest! {
         for id in &doubt {
             let (record, was_flapping, _) = &fleet[id];
             let attributes = &record.attributes;
-            let texts = attributes.tags.values().chain(attributes.free.values());
+            let texts = attributes.tags.values().chain(attributes.free_form.values());
             let facts = [&attributes.device_type, &attributes.site, &attributes.region].into_iter().flatten();
             let is_long = texts.chain(facts).any(|text| text.len() > 128);
-            prop_assert!(*was_flapping || is_long || attributes.free.len() > 30, "{} {}", &query, id);
+            prop_assert!(*was_flapping || is_long || attributes.free_form.len() > 30, "{} {}", &query, id);
         }
         let page = found.page(None, usize::MAX);
         let page: Vec<_> = page.into_iter().filter(|id| wanted(id)).collect();

@@ -32,7 +32,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(super) struct Values {
     entries: Vec<Entry>,
-    free: Vec<u32>,
+    free_numbers: Vec<u32>,
     /// The value numbers of each field, sorted: numbers, then strings case-insensitively, then the
     /// unindexed marker.
     fields: BTreeMap<Field, Vec<u32>>,
@@ -57,7 +57,7 @@ impl Values {
             Err(index) => index,
         };
 
-        let number = self.free.pop().unwrap_or_else(|| {
+        let number = self.free_numbers.pop().unwrap_or_else(|| {
             self.entries.push(Entry::default());
             u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX)
         });
@@ -77,17 +77,17 @@ impl Values {
 
     /// Adds a device to a value's posting list.
     pub(super) fn insert(&mut self, value: u32, device: u32) {
-        self.change(value, |postings| postings.insert(device));
+        self.update_postings(value, |postings| postings.insert(device));
     }
 
     /// Removes a device from a value's posting list.
     pub(super) fn remove(&mut self, value: u32, device: u32) {
-        self.change(value, |postings| postings.remove(device));
+        self.update_postings(value, |postings| postings.remove(device));
         let entry = self.entries.get(value as usize);
         self.unused += usize::from(entry.is_some_and(|entry| entry.postings.is_empty()));
     }
 
-    fn change(&mut self, value: u32, change: impl FnOnce(&mut PostingList)) {
+    fn update_postings(&mut self, value: u32, change: impl FnOnce(&mut PostingList)) {
         if let Some(Entry { postings, .. }) = self.entries.get_mut(value as usize) {
             self.heap_bytes -= postings.heap_bytes();
             change(postings);
@@ -104,7 +104,7 @@ impl Values {
         self.unused = 0;
         let Self {
             entries,
-            free,
+            free_numbers,
             fields,
             heap_bytes,
             ..
@@ -123,7 +123,7 @@ impl Values {
                 if let IndexedValue::Text(text) = removed.value {
                     *heap_bytes -= text.len();
                 }
-                free.push(*number);
+                free_numbers.push(*number);
                 false
             });
             !numbers.is_empty()

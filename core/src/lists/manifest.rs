@@ -14,7 +14,8 @@ pub struct Head {
     /// The version of the last change.
     pub version: u64,
     /// A device with an older version may have missed removals whose tombstones are pruned.
-    pub horizon: u64,
+    #[serde(rename = "horizon")]
+    pub pruned_version: u64,
     /// Versions skipped because the cluster was restored.
     pub skipped: u64,
 }
@@ -30,7 +31,7 @@ impl Head {
         let version = self.version.saturating_add(skipped - self.skipped);
         Self {
             version,
-            horizon: version,
+            pruned_version: version,
             skipped,
         }
     }
@@ -173,7 +174,7 @@ impl Manifest {
             .iter()
             .filter(|(_, id)| changes.get(*id).is_none_or(Option::is_none));
         for (version, id) in oldest.take((rows - entries).saturating_sub(ENTRIES_MAX)) {
-            edit.head.horizon = edit.head.horizon.max(*version);
+            edit.head.pruned_version = edit.head.pruned_version.max(*version);
             edit.pruned.push(id.clone());
         }
         Ok(edit)
@@ -208,9 +209,11 @@ impl Manifest {
     /// list.
     pub fn diff(&self, since: Option<u64>, model: Option<&str>) -> Diff {
         let Head {
-            version, horizon, ..
+            version,
+            pruned_version,
+            ..
         } = self.head;
-        let since = since.filter(|since| *since == 0 || (horizon..=version).contains(since));
+        let since = since.filter(|since| *since == 0 || (pruned_version..=version).contains(since));
         let mut diff = Diff {
             version,
             is_full: since.is_none(),

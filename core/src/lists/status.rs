@@ -86,7 +86,7 @@ impl Status {
 
     /// Returns the status after responding to a request for the changes `since` a version.
     #[must_use]
-    pub fn after(&self, source: Source, since: u64, diff: &Diff, now: Timestamp) -> Self {
+    pub fn after_sync(&self, source: Source, since: u64, diff: &Diff, now: Timestamp) -> Self {
         let mut sync_history = self.sync_history.clone();
         if sync_history.is_empty() || diff.is_full || diff.version != self.sync_version {
             let delivery = Delivery {

@@ -44,7 +44,7 @@ proptest! {
             let (list, source) = (&lists[site], Source { site: site.to_string(), ..Source::default() });
             let since = rows.values().map(|(version, _)| *version).max().unwrap_or_default();
             let diff = list.diff(status.can_resume_from(&source, since).then_some(since), Some("M0"));
-            status = status.after(source, since, &diff, NOW);
+            status = status.after_sync(source, since, &diff, NOW);
             if arrives {
                 rows.retain(|id, _| !diff.is_full && !diff.removals.contains(id));
                 for id in diff.additions {
@@ -82,7 +82,7 @@ fn only_a_version_that_this_cluster_gave_the_device_is_continued() {
     change(&mut list, 0..9, Some(0)).unwrap();
     let new = Status::default().issued_by(Some("old machine".to_owned()));
     assert!(!new.can_resume_from(&source, 5));
-    let synced = new.after(source.clone(), 0, &list.diff(Some(0), None), NOW);
+    let synced = new.after_sync(source.clone(), 0, &list.diff(Some(0), None), NOW);
     assert!(synced.can_resume_from(&source, 9) && !synced.can_resume_from(&source, 5));
     let rebuilt = synced.issued_by(Some("new machine".to_owned()));
     assert!(!rebuilt.can_resume_from(&source, 9));

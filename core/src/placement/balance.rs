@@ -85,7 +85,7 @@ fn zone_max(zones: &Zones<'_>, count: usize) -> usize {
         .unwrap_or(1)
 }
 
-fn in_zone(set: &BTreeSet<NodeId>, zones: &Zones<'_>, zone: &str) -> usize {
+fn count_in_zone(set: &BTreeSet<NodeId>, zones: &Zones<'_>, zone: &str) -> usize {
     let is_in_zone = |node: &&NodeId| zones.get(node).is_some_and(|other| *other == zone);
     set.iter().filter(is_in_zone).count()
 }
@@ -106,7 +106,7 @@ fn retain_replicas(
         let Some(zone) = zones.get(&node) else {
             continue;
         };
-        if retained_nodes.len() < count && in_zone(&retained_nodes, zones, zone) < zone_max {
+        if retained_nodes.len() < count && count_in_zone(&retained_nodes, zones, zone) < zone_max {
             retained_nodes.insert(node);
         }
     }
@@ -128,7 +128,7 @@ fn pick_node(
     zones
         .iter()
         .filter(|(node, _)| !set.contains(node) && !down.contains(node))
-        .filter(|(_, zone)| in_zone(set, zones, zone) < zone_max)
+        .filter(|(_, zone)| count_in_zone(set, zones, zone) < zone_max)
         .map(|(node, _)| *node)
         .min_by_key(|node| {
             let excess = (load(node) + 1).saturating_sub(fair_share);
@@ -176,7 +176,7 @@ fn pick_movable_shard(
     let is_movable = |set: &BTreeSet<NodeId>| {
         set.contains(&from)
             && !set.contains(&to)
-            && (from_zone == to_zone || in_zone(set, zones, to_zone) < zone_max)
+            && (from_zone == to_zone || count_in_zone(set, zones, to_zone) < zone_max)
     };
 
     sets.iter()

@@ -26,9 +26,9 @@ pub(super) struct PlanningPass<'a> {
     observed: &'a Observed,
     limits: &'a Limits,
     /// The number of shards with a replica move in progress.
-    pub(super) moving: usize,
+    pub(super) moving_shards: usize,
     transfers: usize,
-    rescues: usize,
+    urgent_transfers: usize,
     /// The number of groups that each node leads, including transfers planned in this pass.
     leader_counts: BTreeMap<NodeId, usize>,
     pub(super) steps: Vec<Step>,
@@ -40,9 +40,9 @@ impl<'a> PlanningPass<'a> {
             map,
             observed,
             limits,
-            moving: 0,
+            moving_shards: 0,
             transfers: 0,
-            rescues: 0,
+            urgent_transfers: 0,
             leader_counts: BTreeMap::new(),
             steps: Vec::new(),
         };
@@ -52,7 +52,7 @@ impl<'a> PlanningPass<'a> {
             let group = observed.groups.get(*shard);
             **shard != ShardId::META && group.is_some_and(|group| pass.is_moving(row, group))
         });
-        pass.moving = moving.count();
+        pass.moving_shards = moving.count();
 
         for group in observed.groups.values() {
             *pass.leader_counts.entry(group.leader).or_default() += 1;
@@ -133,10 +133,10 @@ impl<'a> PlanningPass<'a> {
         let starts_move =
             shard != ShardId::META && replicas != row.voters() && !self.is_moving(row, group);
         if starts_move {
-            if self.moving >= self.limits.moving_max {
+            if self.moving_shards >= self.limits.moving_max {
                 return false;
             }
-            self.moving += 1;
+            self.moving_shards += 1;
         }
 
         self.steps.push(Step::Assign {
@@ -201,8 +201,8 @@ impl<'a> PlanningPass<'a> {
             return false;
         };
 
-        if self.rescues < self.limits.rescues_max {
-            self.rescues += 1;
+        if self.urgent_transfers < self.limits.urgent_transfers_max {
+            self.urgent_transfers += 1;
             *self.leader_counts.entry(to).or_default() += 1;
             self.steps.push(Step::Transfer {
                 leader: group.leader,

@@ -60,7 +60,7 @@ pub struct LinkCheck {
     /// The unreachable nodes whose process is not known to have ended.
     pub silent: BTreeSet<NodeId>,
     /// The groups whose leader this node reaches.
-    pub served: BTreeSet<ShardId>,
+    pub reachable_groups: BTreeSet<ShardId>,
     /// The factor by which an overloaded node waits longer before it confirms a fault. 0 means 1.
     pub slowdown: u32,
 }
@@ -88,7 +88,7 @@ pub struct LinkStatus {
 struct CheckCounts {
     failed: u32,
     /// Checks since the last failed one.
-    age: u32,
+    since_failure: u32,
     /// Those of them in which the link worked or an end was down.
     succeeded: u32,
 }
@@ -130,9 +130,10 @@ impl LinkTracker {
                 || link_nodes
                     .iter()
                     .any(|endpoint| check.down.contains(endpoint));
-            counts.age += 1;
+            counts.since_failure += 1;
             counts.succeeded += u32::from(has_result);
-            let has_ended = counts.succeeded >= HEALED_CHECKS || counts.age >= EXPIRY_CHECKS;
+            let has_ended =
+                counts.succeeded >= HEALED_CHECKS || counts.since_failure >= EXPIRY_CHECKS;
             failed_links.contains(link) || counts.failed >= CUT_CHECKS && !has_ended
         });
 
@@ -141,7 +142,7 @@ impl LinkTracker {
         for link in failed_links {
             let counts = self.links.entry(link).or_default();
             counts.failed = counts.failed.saturating_add(weight);
-            counts.age = 0;
+            counts.since_failure = 0;
             counts.succeeded = 0;
         }
         self.isolated_checks = if is_isolated(map, check) {
@@ -257,8 +258,8 @@ fn is_isolated(map: &ClusterMap, check: &LinkCheck) -> bool {
     map.shards.get(&ShardId::META).is_some_and(|meta| {
         let voters = meta.voters();
         let shards = map.shards.len() - 1;
-        !check.served.contains(&ShardId::META)
-            && check.served.len() * 2 <= shards
+        !check.reachable_groups.contains(&ShardId::META)
+            && check.reachable_groups.len() * 2 <= shards
             && voters.intersection(&check.silent).count() * 2 > voters.len()
     })
 }

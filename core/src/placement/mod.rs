@@ -25,6 +25,7 @@ mod tests;
 pub use links::{Link, LinkCheck, LinkReport, LinkStatus, LinkTracker, Partition};
 pub use quorum::groups_needing_node;
 pub use steps::{
-    Limits, Observed, ObservedGroup, ObservedNode, Step, holds_no_replicas, moving, next_steps,
+    Limits, Observed, ObservedGroup, ObservedNode, Step, holds_no_replicas, moving_shard_count,
+    next_steps,
 };
 pub use target::{REPLICAS, Target, VOTERS_MAX, replica_count, target};

@@ -19,7 +19,7 @@ pub struct Limits {
     /// Maximum leadership transfers per round for balancing or draining.
     pub transfers_max: usize,
     /// Maximum transfers per round away from unhealthy owners, which delay all their requests.
-    pub rescues_max: usize,
+    pub urgent_transfers_max: usize,
     /// Time without changes before leadership returns to the preferred owner.
     pub stable_for: Duration,
 }
@@ -29,7 +29,7 @@ impl Default for Limits {
         Self {
             moving_max: 4,
             transfers_max: 4,
-            rescues_max: 16,
+            urgent_transfers_max: 16,
             stable_for: Duration::from_secs(5),
         }
     }
@@ -117,13 +117,13 @@ impl Observed {
     }
 
     /// Returns the unreachable members.
-    pub fn down(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
+    pub fn down_nodes(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
         let members = map.members().map(|(id, _)| id);
         members.filter(|id| !self.is_up(*id)).collect()
     }
 
     /// Returns the nodes that have been unreachable for at least `replace_after`.
-    pub fn lost(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
+    pub fn lost_nodes(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
         let Some(replace_after) = map.settings.replace_after else {
             return BTreeSet::new();
         };
@@ -205,10 +205,10 @@ pub fn next_steps(
 }
 
 /// Counts the shards with a replica move that can make progress.
-pub fn moving(map: &ClusterMap, observed: &Observed) -> usize {
+pub fn moving_shard_count(map: &ClusterMap, observed: &Observed) -> usize {
     let limits = Limits::default();
     let pass = PlanningPass::new(map, observed, &limits);
-    pass.moving
+    pass.moving_shards
 }
 
 /// Returns whether every group has an observed leader and none satisfies `predicate`.

@@ -39,7 +39,7 @@ fn initial_map(shards: u16) -> ClusterMap {
     let init = Init {
         cluster: ClusterId(7),
         shards,
-        authority: ClusterCa {
+        ca: ClusterCa {
             certificate: vec![1],
             key: Secret::new(vec![2]),
         },

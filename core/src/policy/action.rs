@@ -224,9 +224,11 @@ pub(super) fn resolve_actions(text: &str) -> Result<MatchedActions, String> {
         let nearest = Action::ALL
             .into_iter()
             .map(Action::name)
-            .min_by_key(|candidate| spelling::distance(&name, &candidate.to_ascii_lowercase()));
+            .min_by_key(|candidate| {
+                spelling::edit_distance(&name, &candidate.to_ascii_lowercase())
+            });
         let is_typo = |candidate: &&str| {
-            spelling::distance(&name, &candidate.to_ascii_lowercase()) <= EDITS_MAX
+            spelling::edit_distance(&name, &candidate.to_ascii_lowercase()) <= EDITS_MAX
         };
         if let Some(candidate) = nearest.filter(is_typo) {
             return Err(format!(

@@ -151,7 +151,7 @@ impl Policy {
     /// Returns only the `Deny` statements, if there are any.
     pub fn denials(&self) -> Option<Self> {
         let denials = self.statements.iter().filter(|statement| !statement.allow);
-        self.denies()
+        self.has_deny()
             .then(|| Self::from_statements(denials.cloned().collect()))
     }
 
@@ -393,7 +393,7 @@ impl RuleSet {
 impl Value {
     /// Shares the client ID's string unless it contains wildcards.
     fn from_client(client: &ClientId) -> Self {
-        if is_usable(client.as_str()) {
+        if has_no_wildcards(client.as_str()) {
             Self::Client(client.clone())
         } else {
             Self::Wild(Arc::from(client.as_str()))
@@ -403,7 +403,7 @@ impl Value {
     fn from_text(value: &str) -> Self {
         if value.is_empty() {
             Self::Absent
-        } else if is_usable(value) {
+        } else if has_no_wildcards(value) {
             Self::Text(Arc::from(value))
         } else {
             Self::Wild(Arc::from(value))
@@ -447,7 +447,7 @@ impl Values for AllowValues<'_> {
     }
 }
 
-fn is_usable(value: &str) -> bool {
+fn has_no_wildcards(value: &str) -> bool {
     !value.contains(WILDCARDS)
 }
 

@@ -195,7 +195,7 @@ fn parse_expected(
             (true, "")
         },
         Comparison::Numeric(_) => (text.parse().is_ok_and(f64::is_finite), "a number"),
-        Comparison::Address => (network(&text).is_some(), "an IP address or a CIDR block"),
+        Comparison::Address => (parse_cidr(&text).is_some(), "an IP address or a CIDR block"),
         Comparison::Bool | Comparison::Null => {
             (text.to_lowercase().parse::<bool>().is_ok(), "true or false")
         },
@@ -235,20 +235,18 @@ impl Comparison {
                     .and_then(|(value, expected)| value.partial_cmp(&expected))
                     .is_some_and(accepts_ordering)
             },
-            Self::Address => {
-                network(value)
-                    .zip(network(&text))
-                    .is_some_and(|((address, _), (base, prefix))| {
-                        address.is_ipv4() == base.is_ipv4()
-                            && (bits(address) ^ bits(base)).leading_zeros() >= prefix
-                    })
-            },
+            Self::Address => parse_cidr(value).zip(parse_cidr(&text)).is_some_and(
+                |((address, _), (base, prefix))| {
+                    address.is_ipv4() == base.is_ipv4()
+                        && (bits(address) ^ bits(base)).leading_zeros() >= prefix
+                },
+            ),
         }
     }
 }
 
 /// Parses an address with an optional prefix length.
-fn network(text: &str) -> Option<(IpAddr, u32)> {
+fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
     let (address, prefix) = text
         .split_once('/')
         .map_or((text, None), |(address, prefix)| (address, Some(prefix)));

@@ -26,7 +26,7 @@ impl Policy {
         let examples = statements()
             .flat_map(|statement| statement.resources.iter().chain(&statement.excluded))
             .flat_map(|resource| client_patterns(resource))
-            .filter_map(|pattern| example(&pattern, thing));
+            .filter_map(|pattern| example_client_id(&pattern, thing));
 
         let unset_variables: Vec<_> = self
             .variable_names()
@@ -62,7 +62,7 @@ fn client_patterns(resource: &str) -> Vec<Vec<Token>> {
         .collect()
 }
 
-fn example(pattern: &[Token], thing: Option<&DeviceId>) -> Option<ClientId> {
+fn example_client_id(pattern: &[Token], thing: Option<&DeviceId>) -> Option<ClientId> {
     let mut id = String::new();
     for token in pattern {
         match token {

@@ -49,29 +49,29 @@ pub enum PolicyError {
     /// Not JSON.
     #[error("the policy is not JSON: {0}")]
     Json(JsonError),
-    #[error("{place}: {element} is missing")]
+    #[error("{location}: {element} is missing")]
     Missing {
-        place: PolicyLocation,
+        location: PolicyLocation,
         element: &'static str,
     },
     /// An unknown, possibly misspelled element.
-    #[error("{place}: unknown element {element}; expected one of {known}")]
+    #[error("{location}: unknown element {element}; expected one of {known}")]
     UnknownElement {
-        place: PolicyLocation,
+        location: PolicyLocation,
         element: String,
         /// The valid element names.
         known: String,
     },
     /// An element of the language that this server does not support.
-    #[error("{place}: {element} is not supported")]
+    #[error("{location}: {element} is not supported")]
     Unsupported {
-        place: PolicyLocation,
+        location: PolicyLocation,
         element: &'static str,
     },
     /// A value that cannot be used, or that could never match anything.
-    #[error("{place}: {element} {value}: {cause}")]
+    #[error("{location}: {element} {value}: {cause}")]
     Value {
-        place: PolicyLocation,
+        location: PolicyLocation,
         element: &'static str,
         /// The value as written.
         value: String,
@@ -169,10 +169,7 @@ pub(super) fn statement(
     let fields = object(json, location, "the statement")?;
     let is_present = |name: &&str| fields.get(name).is_some();
     if let Some(element) = UNSUPPORTED.into_iter().find(is_present) {
-        return Err(PolicyError::Unsupported {
-            place: location,
-            element,
-        });
+        return Err(PolicyError::Unsupported { location, element });
     }
     check_known_elements(fields, location, &ELEMENTS)?;
 
@@ -187,7 +184,7 @@ pub(super) fn statement(
         actions: Vec::new(),
         resources: Vec::new(),
     };
-    for text in texts(fields, location, "Action")? {
+    for text in required_strings(fields, location, "Action")? {
         let matched = action::resolve_actions(text)
             .map_err(|cause| parts.value_error("Action", text, cause))?;
         if matched.actions.is_empty() && !parts.allow {
@@ -232,14 +229,11 @@ impl<'a> Parts<'a> {
     ) -> Result<(), PolicyError> {
         let location = self.location;
         let resources = match (fields.get("NotResource"), fields.get("Resource")) {
-            (None, _) => texts(fields, location, "Resource")?,
+            (None, _) => required_strings(fields, location, "Resource")?,
             (Some(_), None) => vec!["*"],
             (Some(_), Some(_)) => {
                 let element = "Resource together with NotResource";
-                return Err(PolicyError::Unsupported {
-                    place: location,
-                    element,
-                });
+                return Err(PolicyError::Unsupported { location, element });
             },
         };
 
@@ -336,7 +330,7 @@ impl<'a> Parts<'a> {
             return Ok(excluded);
         }
 
-        for text in texts(fields, self.location, "NotResource")? {
+        for text in required_strings(fields, self.location, "NotResource")? {
             let error = |cause: &str| self.value_error("NotResource", text, cause);
             let parsed = resource::read(text, subject).map_err(|cause| error(&cause))?;
             let has_matching_action = self
@@ -403,7 +397,7 @@ impl<'a> Parts<'a> {
         cause: impl Into<String>,
     ) -> PolicyError {
         PolicyError::Value {
-            place: self.location,
+            location: self.location,
             element,
             value: text.to_owned(),
             cause: cause.into(),
@@ -437,14 +431,11 @@ fn required<'a>(
     element: &'static str,
 ) -> Result<&'a Json, PolicyError> {
     let json = fields.get(element);
-    json.ok_or(PolicyError::Missing {
-        place: location,
-        element,
-    })
+    json.ok_or(PolicyError::Missing { location, element })
 }
 
 /// Reads a string or a nonempty list of strings.
-fn texts<'a>(
+fn required_strings<'a>(
     fields: &'a JsonObject,
     location: PolicyLocation,
     element: &'static str,
@@ -474,7 +465,7 @@ fn check_known_elements(
     match unknown {
         None => Ok(()),
         Some((name, _)) => Err(PolicyError::UnknownElement {
-            place: location,
+            location,
             element: name.as_ref().to_owned(),
             known: elements.join(", "),
         }),
@@ -490,7 +481,7 @@ fn value(
     let mut value = String::new();
     json::write_value(&mut value, json);
     PolicyError::Value {
-        place: location,
+        location,
         element,
         value: json::truncate_for_display(&value),
         cause,

@@ -46,7 +46,7 @@ impl Policy {
                 let can_start_with = |prefix: &str| !residuals_after(&tokens, prefix).is_empty();
                 for &action in &statement.actions {
                     let kind = action.kind();
-                    if can_match(resource, kind) && !is_own(resource, kind, holder) {
+                    if can_match(resource, kind) && !is_own_resource(resource, kind, holder) {
                         let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
                         grants.push(CrossDeviceGrant {
                             action,
@@ -80,11 +80,11 @@ impl Policy {
 
     /// Whether the policy has `Deny` statements and no others.
     pub fn is_deny_only(&self) -> bool {
-        self.denies() && self.statements().iter().all(|statement| !statement.allow)
+        self.has_deny() && self.statements().iter().all(|statement| !statement.allow)
     }
 
     /// Whether the policy has a `Deny` statement. Removing such a policy widens the others.
-    pub(crate) fn denies(&self) -> bool {
+    pub(crate) fn has_deny(&self) -> bool {
         self.statements().iter().any(|statement| !statement.allow)
     }
 }
@@ -101,7 +101,7 @@ impl Catalog {
 }
 
 /// Whether every name that matches the pattern belongs to the holder's device.
-fn is_own(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
+fn is_own_resource(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
     let (Holder::Device(id), Some(name)) = (holder, resource.strip_prefix(kind.prefix())) else {
         return false;
     };

@@ -50,7 +50,7 @@ pub struct DownlinkPolicy {
 }
 
 impl DownlinkPolicy {
-    pub fn all_of(document: &str) -> Vec<Self> {
+    pub fn all_from_document(document: &str) -> Vec<Self> {
         let topics = Policy::parse(document)
             .as_ref()
             .map(Policy::downlink_topics)
@@ -90,13 +90,13 @@ mod tests {
 
     #[test]
     fn only_a_custom_device_topic_needs_a_downlink_policy() {
-        let policies = DownlinkPolicy::all_of(&allow_receive("doors/7/{device}"));
+        let policies = DownlinkPolicy::all_from_document(&allow_receive("doors/7/{device}"));
         let topics = |document: &str| Policy::parse(document).unwrap().downlink_topics();
         assert_eq!(topics(&policies[0].exact), ["doors/7/{device}"]);
         assert_eq!(topics(&policies[0].generalized), ["doors/*/{device}"]);
 
         for topic in ["doors/7", "$aws/things/{device}/*"] {
-            assert!(DownlinkPolicy::all_of(&allow_receive(topic)).is_empty());
+            assert!(DownlinkPolicy::all_from_document(&allow_receive(topic)).is_empty());
         }
     }
 }

@@ -110,7 +110,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, TokenError> {
     while let Some(character) = rest.chars().next() {
         if let Some(inner) = rest.strip_prefix("${") {
             let (name, after) = inner.split_once('}').ok_or(TokenError::Unclosed)?;
-            tokens.push(variable(name)?);
+            tokens.push(variable_token(name)?);
             rest = after;
             continue;
         }
@@ -127,7 +127,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, TokenError> {
     Ok(tokens)
 }
 
-fn variable(name: &str) -> Result<Token, TokenError> {
+fn variable_token(name: &str) -> Result<Token, TokenError> {
     match name {
         "*" => return Ok(Token::Character('*')),
         "?" => return Ok(Token::Character('?')),
@@ -204,7 +204,7 @@ impl Pattern {
     }
 
     /// Puts a variable before the pattern.
-    pub(super) fn after(self, variable: Option<u16>) -> Self {
+    pub(super) fn with_guard(self, variable: Option<u16>) -> Self {
         Self {
             parts: variable
                 .map(Part::Variable)

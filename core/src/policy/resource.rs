@@ -127,7 +127,7 @@ fn arn_resource(arn: &str) -> Result<Option<&str>, String> {
                 return Ok(None);
             }
         },
-        Some(service) if spelling::distance(&service.to_lowercase(), "iot") <= 1 => {
+        Some(service) if spelling::edit_distance(&service.to_lowercase(), "iot") <= 1 => {
             return Err(format!("there is no service `{service}`; write iot"));
         },
         Some(_) => return Ok(None),

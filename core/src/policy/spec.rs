@@ -38,22 +38,13 @@ fn pointer(spec: &JsonObject, error: &PolicyError) -> String {
         PolicyError::TooLong | PolicyError::TooManyPatterns | PolicyError::Json(_) => {
             return "/spec".to_owned();
         },
-        PolicyError::Missing {
-            place: location, ..
-        } => (location, None),
+        PolicyError::Missing { location, .. } => (location, None),
         PolicyError::UnknownElement {
-            place: location,
-            element,
-            ..
+            location, element, ..
         } => (location, Some(element.as_str())),
-        PolicyError::Unsupported {
-            place: location,
-            element,
-        }
+        PolicyError::Unsupported { location, element }
         | PolicyError::Value {
-            place: location,
-            element,
-            ..
+            location, element, ..
         } => (location, Some(*element)),
     };
 

@@ -149,7 +149,7 @@ impl<'a> Variable<'a> {
     /// Returns the value in a device record.
     pub fn read(self, attributes: &Attributes) -> Option<&String> {
         if let Self::ThingAttribute(name) = self {
-            return attributes.free.get(name);
+            return attributes.free_form.get(name);
         }
         attributes
             .device_type

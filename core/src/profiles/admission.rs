@@ -60,7 +60,12 @@ impl Profile {
     /// Returns the device that a client with a shared certificate claims to be.
     pub fn claimed_device(&self, client: &str) -> Result<DeviceId, String> {
         let captured = self.client_ids().find_map(|form| form.capture(client));
-        let mismatch = || format!("the client ID must be like {}", self.forms("{device}"));
+        let mismatch = || {
+            format!(
+                "the client ID must be like {}",
+                self.describe_client_ids("{device}")
+            )
+        };
         self.naming_rule.device(captured.ok_or_else(mismatch)?)
     }
 
@@ -91,7 +96,7 @@ impl Profile {
             return Role::Device;
         }
 
-        Role::Refused(self.forms(self.naming_rule.name(device)))
+        Role::Refused(self.describe_client_ids(self.naming_rule.name(device)))
     }
 
     /// Whether its devices share a certificate.
@@ -120,7 +125,7 @@ impl Profile {
         self.certificate.iter().flat_map(|rule| &rule.client_ids)
     }
 
-    fn forms(&self, name: &str) -> String {
+    fn describe_client_ids(&self, name: &str) -> String {
         let forms = self.client_ids();
         let forms = forms.map(|form| format!("`{}{name}{}`", form.prefix, form.suffix));
         forms.collect::<Vec<_>>().join(" or ")
@@ -136,18 +141,18 @@ impl Profile {
     pub fn bind_device_name(&self, context: &mut Context, device: &DeviceId) {
         let spellings = self.naming_rule.spellings(self.naming_rule.name(device));
         let numbered = spellings.into_iter().enumerate();
-        let variables = numbered.map(|(number, spelling)| (variable(number), spelling));
+        let variables = numbered.map(|(number, spelling)| (spelling_variable(number), spelling));
         context.variables.extend(variables);
     }
 }
 
-fn variable(spelling: usize) -> String {
+fn spelling_variable(spelling: usize) -> String {
     format!("profile:device.{spelling}")
 }
 
 /// Builds the policy that allows these topics. The certificate rule, not the policy, restricts
 /// client IDs.
-pub(crate) fn policy_of(
+pub(crate) fn build_policy(
     naming_rule: &Naming,
     publish: &[TopicPattern],
     subscribe: &[TopicPattern],
@@ -202,7 +207,7 @@ fn levels(pattern: &TopicPattern, spelling: usize) -> Vec<String> {
         Some(capture) => {
             let before = escape(&capture.prefix);
             let after = escape(&capture.suffix);
-            format!("{before}${{{}}}{after}", variable(spelling))
+            format!("{before}${{{}}}{after}", spelling_variable(spelling))
         },
         None if level == "+" => format!("${{{LEVEL}}}"),
         None => escape(level),

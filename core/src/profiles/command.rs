@@ -64,7 +64,7 @@ impl CommandRule {
         parameters.map(|parameter| {
             (
                 parameter.name.as_str(),
-                parameter.expected(),
+                parameter.describe_expected(),
                 parameter.default.as_ref(),
             )
         })
@@ -78,13 +78,13 @@ impl CommandRule {
                 .parameters
                 .iter()
                 .find(|parameter| *parameter.name == **name);
-            let declared = declared.ok_or_else(|| self.unknown(name))?;
+            let declared = declared.ok_or_else(|| self.unknown_parameter_message(name))?;
             Ok((Arc::clone(name), declared.check(value)?))
         });
         checked.collect()
     }
 
-    fn unknown(&self, name: &str) -> String {
+    fn unknown_parameter_message(&self, name: &str) -> String {
         let names: Vec<_> = self
             .parameters
             .iter()
@@ -109,7 +109,7 @@ impl CommandRule {
 
     /// Returns the parameters stored in the classic shadow's `desired` section. Skips invalid
     /// values, because other clients can write there.
-    pub fn stored(&self, desired: &JsonObject) -> JsonObject {
+    pub fn stored_values(&self, desired: &JsonObject) -> JsonObject {
         let section = match &self.desired {
             None => None,
             Some(Desired::Top) => Some(desired),
@@ -123,7 +123,7 @@ impl CommandRule {
     }
 
     /// Returns the stored parameters merged over the defaults.
-    pub fn effective(&self, desired: &JsonObject) -> JsonObject {
+    pub fn effective_values(&self, desired: &JsonObject) -> JsonObject {
         let defaults = self.parameters.iter();
         let defaults = defaults.filter_map(|parameter| {
             Some((
@@ -131,17 +131,17 @@ impl CommandRule {
                 parameter.default.clone()?,
             ))
         });
-        apply_merge_patch(&defaults.collect(), &self.stored(desired))
+        apply_merge_patch(&defaults.collect(), &self.stored_values(desired))
     }
 
     /// Returns the merge patch that stores these parameters in `desired`, if the command stores
     /// any.
-    pub(crate) fn patch(&self, checked: &JsonObject) -> Option<JsonObject> {
-        let target = self.desired.as_ref().filter(|_| !checked.is_empty())?;
+    pub(crate) fn patch(&self, arguments: &JsonObject) -> Option<JsonObject> {
+        let target = self.desired.as_ref().filter(|_| !arguments.is_empty())?;
         Some(match target {
-            Desired::Top => checked.clone(),
+            Desired::Top => arguments.clone(),
             Desired::Below(field) => {
-                let entry = (Arc::from(field.as_str()), Json::Object(checked.clone()));
+                let entry = (Arc::from(field.as_str()), Json::Object(arguments.clone()));
                 std::iter::once(entry).collect()
             },
         })
@@ -150,10 +150,10 @@ impl CommandRule {
     /// All parameters: the [checked](Self::check) ones over the [effective](Self::effective) ones.
     pub fn complete(
         &self,
-        checked: &JsonObject,
+        arguments: &JsonObject,
         desired: &JsonObject,
     ) -> Result<JsonObject, String> {
-        let values = apply_merge_patch(&self.effective(desired), checked);
+        let values = apply_merge_patch(&self.effective_values(desired), arguments);
         let mut parameters = self.parameters.iter();
         match parameters.find(|parameter| {
             values.get(&parameter.name).is_none() && parameter.is_required(&values)
@@ -161,7 +161,7 @@ impl CommandRule {
             Some(parameter) => Err(format!(
                 "`{}` is required: {}",
                 parameter.name,
-                parameter.expected()
+                parameter.describe_expected()
             )),
             None => Ok(values),
         }

@@ -61,7 +61,8 @@ impl Profile {
             rule.device.is_some() || rule.topics.iter().any(|topic| topic.multi_level.is_some())
         };
         // A site repeats this check with its own record.
-        let is_reported = record.attributes.relayed.is_some() || record.evidence == Evidence::Site;
+        let is_reported =
+            record.attributes.relay_state.is_some() || record.evidence == Evidence::Site;
         if !name.contains('/') || is_reported && self.messages.iter().any(spans_levels) {
             return Ok(());
         }
@@ -101,7 +102,7 @@ impl Profile {
     /// Returns whether a device has another profile or type.
     pub fn is_foreign(&self, attributes: &Attributes) -> bool {
         match (
-            attributes.free.get(PROFILE_ATTRIBUTE),
+            attributes.free_form.get(PROFILE_ATTRIBUTE),
             &attributes.device_type,
         ) {
             (Some(profile), _) => profile != self.name.as_str(),
@@ -114,15 +115,15 @@ impl Profile {
     /// this profile, or be untyped and never seen.
     pub fn may_claim(&self, record: &DeviceRecord) -> bool {
         let attributes = &record.attributes;
-        let is_described =
-            attributes.device_type.is_some() || attributes.free.contains_key(PROFILE_ATTRIBUTE);
+        let is_described = attributes.device_type.is_some()
+            || attributes.free_form.contains_key(PROFILE_ATTRIBUTE);
         !self.is_foreign(attributes) && (is_described || record.presence == Presence::Never)
     }
 
     /// Returns the merge patch that assigns a device to this profile, or `None` if it is already
     /// assigned to one.
     pub fn assignment_patch(&self, attributes: &Attributes) -> Option<Bytes> {
-        if attributes.free.contains_key(PROFILE_ATTRIBUTE)
+        if attributes.free_form.contains_key(PROFILE_ATTRIBUTE)
             && (attributes.device_type.is_some() || self.is_foreign(attributes))
         {
             return None;
@@ -159,7 +160,7 @@ impl Profiles {
 
     /// Returns the profile named by a device's attribute, or else the profile for its type.
     pub fn for_device(&self, attributes: &Attributes) -> Option<&Arc<Profile>> {
-        if let Some(name) = attributes.free.get(PROFILE_ATTRIBUTE) {
+        if let Some(name) = attributes.free_form.get(PROFILE_ATTRIBUTE) {
             return self.get(name);
         }
         let device_type = attributes.device_type.as_ref()?;

@@ -14,7 +14,7 @@ use crate::{
     ids::{DeviceId, EventId, Name},
     json::{self, Json, JsonLimits, JsonObject, truncate_for_display},
     message::Message,
-    streams::{self, Author, DecodeError, Decoded, Decoder, Report, Sample, prefixed},
+    streams::{self, Author, DecodeError, Decoded, Decoder, Report, Sample, prefix_readings},
     time::Timestamp,
     zone::Zone,
 };
@@ -39,7 +39,7 @@ pub(crate) enum PayloadKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub(crate) value: TextTemplate,
-    pub(crate) words: Vec<String>,
+    pub(crate) accepted_values: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -157,13 +157,14 @@ impl Profile {
                 continue;
             };
 
-            let (payload, parse_error) = parsed.get_or_insert_with(|| payload_of(&message.payload));
+            let (payload, parse_error) =
+                parsed.get_or_insert_with(|| parse_payload(&message.payload));
             let mut mapping = Mapping {
                 profile: self,
                 rule,
                 message,
                 payload,
-                names: self.names(&captures),
+                names: self.placeholder_values(&captures),
                 interpretation: Interpretation::default(),
             };
 
@@ -186,7 +187,7 @@ impl Profile {
     }
 
     /// Returns the topic captures with aliases resolved.
-    fn names(&self, captures: &[(&str, &str)]) -> JsonObject {
+    fn placeholder_values(&self, captures: &[(&str, &str)]) -> JsonObject {
         let entries = captures.iter().map(|(name, value)| {
             let aliases = self.aliases.get(name).and_then(Json::as_object);
             let canonical = aliases.and_then(|aliases| aliases.get(value)).cloned();
@@ -201,7 +202,7 @@ fn text(text: &str) -> Json {
 }
 
 /// Parses a payload for templates. Also returns an error if it is not a JSON object or array.
-fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
+fn parse_payload(bytes: &[u8]) -> (Json, Option<String>) {
     let content = match streams::payload_text(bytes) {
         Ok(content) => content,
         Err(error) => return (Json::Null, Some(error.to_string())),
@@ -228,7 +229,7 @@ fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
     }
 }
 
-fn is_among(list: &[String], value: &str) -> bool {
+fn contains_ignore_case(list: &[String], value: &str) -> bool {
     list.iter()
         .any(|candidate| candidate.eq_ignore_ascii_case(value.trim()))
 }
@@ -240,19 +241,19 @@ fn is_failure(value: &str) -> bool {
 
 impl Condition {
     fn holds(&self, scope: Scope<'_>) -> bool {
-        if self.words.is_empty() {
+        if self.accepted_values.is_empty() {
             return self.value.value(scope).is_some();
         }
         let value = self.value.text(scope);
-        value.is_some_and(|value| is_among(&self.words, &value))
+        value.is_some_and(|value| contains_ignore_case(&self.accepted_values, &value))
     }
 }
 
 impl PresenceRule {
     fn evaluate(&self, scope: Scope<'_>) -> Option<bool> {
         match self.value.as_ref().and_then(|value| value.text(scope)) {
-            Some(text) if is_among(&self.online, &text) => Some(true),
-            Some(text) if is_among(&self.offline, &text) => Some(false),
+            Some(text) if contains_ignore_case(&self.online, &text) => Some(true),
+            Some(text) if contains_ignore_case(&self.offline, &text) => Some(false),
             Some(_) | None => self.fallback,
         }
     }
@@ -466,25 +467,25 @@ impl Mapping<'_> {
         let now = self.message.received_at;
         // With a badly skewed clock, a value would remain the latest forever, or never become the
         // latest.
-        let at = streams::plausible(at, now).unwrap_or(now);
+        let at = streams::plausible_time(at, now).unwrap_or(now);
         let prefix = self.text(self.rule.metric_prefix.as_ref());
         let metric = self.names.get("metric").and_then(Json::as_str);
 
         let mut reports = Vec::new();
         let mut prefix_error = None;
-        let mut on_sample = |sample: Sample<'_>| match prefixed(sample.readings, prefix.as_deref())
-        {
-            Ok(readings) if readings.is_empty() => {},
-            Ok(readings) => reports.push(Report {
-                device: device.clone(),
-                stream: Arc::clone(&self.profile.stream.name),
-                at: sample.at.unwrap_or(at),
-                received_at: now,
-                readings,
-                event: None,
-            }),
-            Err(error) => prefix_error = Some(error),
-        };
+        let mut on_sample =
+            |sample: Sample<'_>| match prefix_readings(sample.readings, prefix.as_deref()) {
+                Ok(readings) if readings.is_empty() => {},
+                Ok(readings) => reports.push(Report {
+                    device: device.clone(),
+                    stream: Arc::clone(&self.profile.stream.name),
+                    at: sample.at.unwrap_or(at),
+                    received_at: now,
+                    readings,
+                    event: None,
+                }),
+                Err(error) => prefix_error = Some(error),
+            };
         let error = decoder.decode(payload, metric, now, &mut on_sample);
 
         let output = &mut self.interpretation.decoded;

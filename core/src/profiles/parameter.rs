@@ -1,6 +1,6 @@
 //! Validates command parameters and converts user input to the device's representation.
 
-use super::template::{number, scalar};
+use super::template::{number, scalar_text};
 use crate::json::{self, Json, JsonLimits, JsonObject, truncate_for_display};
 
 const TEXT_BYTES_MAX: usize = 8 << 10;
@@ -37,12 +37,15 @@ impl Parameter {
         self.read(argument).ok_or_else(|| {
             let name = &self.name;
             let argument = truncate_for_display(&argument.to_text());
-            format!("`{name}` must be {}, not {argument}", self.expected())
+            format!(
+                "`{name}` must be {}, not {argument}",
+                self.describe_expected()
+            )
         })
     }
 
     fn read(&self, argument: &Json) -> Option<Json> {
-        let text = scalar(argument);
+        let text = scalar_text(argument);
         let matches_text = |candidate: &str| {
             text.as_ref()
                 .is_some_and(|text| text.trim().eq_ignore_ascii_case(candidate))
@@ -68,15 +71,15 @@ impl Parameter {
         }
         let mut allowed_values = self.values.iter();
         allowed_values
-            .find(|allowed| scalar(allowed).is_some_and(|candidate| matches_text(&candidate)))
+            .find(|allowed| scalar_text(allowed).is_some_and(|candidate| matches_text(&candidate)))
             .cloned()
     }
 
     /// Describes the valid values for users.
-    pub(super) fn expected(&self) -> String {
+    pub(super) fn describe_expected(&self) -> String {
         if !self.values.is_empty() {
-            let words = self.values.iter().filter_map(scalar);
-            return format!("one of {}", words.collect::<Vec<_>>().join(", "));
+            let choices = self.values.iter().filter_map(scalar_text);
+            return format!("one of {}", choices.collect::<Vec<_>>().join(", "));
         }
 
         let type_name = match self.value_type {
@@ -109,7 +112,7 @@ impl Parameter {
 impl ValueType {
     /// Also parses strings, because command lines and forms supply nothing else.
     fn read(self, argument: &Json) -> Option<Json> {
-        let input = scalar(argument);
+        let input = scalar_text(argument);
         let structured = || match &input {
             Some(text) => json::read(text.as_bytes(), &JsonLimits::default()).ok(),
             None => Some(argument.clone()),

@@ -21,7 +21,7 @@ impl Spelling {
                 .to_string()
                 .into()
         };
-        (attributes.free.get(TOPIC_NAME) != self.0.as_ref()).then(patch)
+        (attributes.free_form.get(TOPIC_NAME) != self.0.as_ref()).then(patch)
     }
 }
 
@@ -56,7 +56,7 @@ impl Profile {
         device: &'a DeviceId,
         attributes: &'a Attributes,
     ) -> &'a str {
-        let stored = attributes.free.get(TOPIC_NAME).map(String::as_str);
+        let stored = attributes.free_form.get(TOPIC_NAME).map(String::as_str);
         let stored = stored.filter(|spelling| self.is_spelling_of(spelling, device));
         stored.unwrap_or_else(|| self.naming_rule.name(device))
     }

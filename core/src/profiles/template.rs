@@ -139,7 +139,7 @@ impl TextTemplate {
             let unmatched_brace_error =
                 || "has an unmatched brace; write `{{` and `}}` for literal braces".to_owned();
             let (inner, after) = inner.ok_or_else(unmatched_brace_error)?;
-            segments.push(placeholder(inner, placeholders)?);
+            segments.push(parse_placeholder(inner, placeholders)?);
             rest = after;
         }
 
@@ -153,19 +153,22 @@ impl TextTemplate {
         if let [single_segment] = self.0.as_slice() {
             return single_segment.value(scope);
         }
-        let texts = self.0.iter().map(|segment| scalar(&segment.value(scope)?));
+        let texts = self
+            .0
+            .iter()
+            .map(|segment| scalar_text(&segment.value(scope)?));
         Some(Json::Text(texts.collect::<Option<String>>()?.into()))
     }
 
     /// Renders a string. Returns `None` for an empty string, an object or an array.
     pub(super) fn text(&self, scope: Scope<'_>) -> Option<String> {
-        scalar(&self.value(scope)?).filter(|text| !text.is_empty())
+        scalar_text(&self.value(scope)?).filter(|text| !text.is_empty())
     }
 
     /// Renders a topic. Only the name of the device may span levels.
     pub(super) fn topic(&self, scope: Scope<'_>) -> Result<String, String> {
         let texts = self.0.iter().map(|segment| {
-            let text = segment.value(scope).as_ref().and_then(scalar);
+            let text = segment.value(scope).as_ref().and_then(scalar_text);
             let text = text.ok_or_else(|| "a parameter of the topic has no value".to_owned())?;
 
             let is_device = matches!(segment, Piece::Placeholder(sources, _) if matches!(sources.as_slice(), [Source::Name(name)] if name == "device"));
@@ -183,10 +186,10 @@ impl TextTemplate {
     }
 }
 
-fn placeholder(inner: &str, placeholders: &Placeholders) -> Result<Piece, String> {
+fn parse_placeholder(inner: &str, placeholders: &Placeholders) -> Result<Piece, String> {
     let mut parts = inner.split('|').map(str::trim);
     let sources = parts.next().unwrap_or_default().split(" or ");
-    let sources = sources.map(|text| source(text.trim(), placeholders));
+    let sources = sources.map(|text| parse_source(text.trim(), placeholders));
 
     let filters = parts.map(|filter_name| {
         let entry = FILTERS.iter().find(|(name, _)| *name == filter_name);
@@ -205,7 +208,7 @@ fn placeholder(inner: &str, placeholders: &Placeholders) -> Result<Piece, String
     ))
 }
 
-fn source(text: &str, placeholders: &Placeholders) -> Result<Source, String> {
+fn parse_source(text: &str, placeholders: &Placeholders) -> Result<Source, String> {
     if let Some(literal) = text
         .strip_prefix('\'')
         .and_then(|rest| rest.strip_suffix('\''))
@@ -268,12 +271,12 @@ impl Source {
 
 impl Filter {
     fn apply(self, value: &Json) -> Option<Json> {
-        let text = scalar(value)?;
+        let text = scalar_text(value)?;
         let text = match self {
             Self::Upper => text.to_uppercase(),
             Self::Lower => text.to_lowercase(),
             Self::Text => text,
-            Self::PythonBytes => python_bytes(&text).unwrap_or(text),
+            Self::PythonBytes => decode_python_bytes(&text).unwrap_or(text),
             Self::Number => return number(&text),
             Self::Boolean => {
                 return parse_number_or_bool(&text).map(|number| Json::Bool(number != 0.0));
@@ -290,7 +293,7 @@ pub(super) fn number(text: &str) -> Option<Json> {
 }
 
 /// Converts a string, number or boolean to text.
-pub(crate) fn scalar(value: &Json) -> Option<String> {
+pub(crate) fn scalar_text(value: &Json) -> Option<String> {
     match value {
         Json::Text(text) => Some(text.as_ref().to_owned()),
         Json::Bool(_) | Json::Number(_) => Some(value.to_text()),
@@ -299,7 +302,7 @@ pub(crate) fn scalar(value: &Json) -> Option<String> {
 }
 
 /// Decodes a Python bytes literal such as `b'K\xc3\xb6ln'`.
-fn python_bytes(printed: &str) -> Option<String> {
+fn decode_python_bytes(printed: &str) -> Option<String> {
     let quoted = printed.strip_prefix('b')?;
     let inner = |quote: char| quoted.strip_prefix(quote)?.strip_suffix(quote);
     let mut rest = inner('\'').or_else(|| inner('"'))?.bytes();

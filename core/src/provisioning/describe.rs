@@ -159,9 +159,9 @@ impl EvalContext<'_> {
 
 fn invalid_value(property: &str, value: &str, reason: &impl ToString) -> TemplateEvalError {
     TemplateEvalError::Value {
-        what: format!("`{property}`"),
+        subject: format!("`{property}`"),
         value: json::truncate_for_display(value),
-        why: reason.to_string(),
+        reason: reason.to_string(),
     }
 }
 

@@ -128,7 +128,7 @@ pub fn authorize_enrollment(
     if let Some(groups) = groups(&current.groups, requested, exists)? {
         patch.insert("groups".to_owned(), groups);
     }
-    let attributes = attributes(&current.free, requested, exists)?;
+    let attributes = attributes(&current.free_form, requested, exists)?;
     if !attributes.is_empty() {
         patch.insert("attributes".to_owned(), Value::Object(attributes));
     }

@@ -88,12 +88,12 @@ pub enum TemplateEvalError {
     )]
     OtherCertificate,
     /// A value is invalid for its property.
-    #[error("{what} evaluated to {value:?}: {why}")]
+    #[error("{subject} evaluated to {value:?}: {reason}")]
     Value {
         /// The property.
-        what: String,
+        subject: String,
         value: String,
-        why: String,
+        reason: String,
     },
 }
 
@@ -124,7 +124,7 @@ impl Expression {
                             format!("the function `{name}` must be the only field of its object");
                         return Err(cursor.error(detail));
                     }
-                    return Self::function(name, &cursor.child(name, argument), declarations);
+                    return Self::read_function(name, &cursor.child(name, argument), declarations);
                 }
 
                 let mut fields = Vec::with_capacity(object.len());
@@ -139,7 +139,7 @@ impl Expression {
         }
     }
 
-    fn function(
+    fn read_function(
         name: &str,
         argument: &JsonCursor<'_>,
         declarations: Declarations<'_>,
@@ -172,7 +172,7 @@ impl Expression {
                 }
                 Ok(Self::Split(Arc::from(delimiter), Box::new(read(&text)?)))
             },
-            "Fn::Sub" => Self::sub(argument, declarations),
+            "Fn::Sub" => Self::read_substitution(argument, declarations),
             "Fn::FindInMap" => {
                 let expected = "the name of a mapping and two keys";
                 let [map, first, second] = arguments(argument, expected)?;
@@ -196,7 +196,7 @@ impl Expression {
     }
 
     /// Parses `Fn::Sub`: a string with `${NAME}` placeholders, and optionally their values.
-    fn sub(
+    fn read_substitution(
         argument: &JsonCursor<'_>,
         declarations: Declarations<'_>,
     ) -> Result<Self, TemplateParseError> {
@@ -287,12 +287,12 @@ impl Expression {
             Self::Ref(name) => context.value(name, budget).map(Json::Text),
             Self::Join(delimiter, parts) => {
                 let parts = list("the list of Fn::Join", parts.expand(context, budget)?)?;
-                let text = joined("an item of Fn::Join", parts.into_iter().map(Ok), delimiter)?;
+                let text = join_texts("an item of Fn::Join", parts.into_iter().map(Ok), delimiter)?;
                 budget.text(&text).map(Json::Text)
             },
             Self::Sub(parts) => {
                 let parts = parts.iter().map(|part| part.expand(context, budget));
-                let text = joined("a value of Fn::Sub", parts, "")?;
+                let text = join_texts("a value of Fn::Sub", parts, "")?;
                 budget.text(&text).map(Json::Text)
             },
             Self::Split(argument, text) => {
@@ -314,7 +314,7 @@ impl Expression {
                 let item = item.cloned();
                 item.ok_or_else(|| TemplateEvalError::NoItem(argument.into_owned(), items.len()))
             },
-            Self::FindInMap(keys) => context.find(keys, budget),
+            Self::FindInMap(keys) => context.find_in_map(keys, budget),
         }
     }
 }
@@ -337,7 +337,7 @@ impl Budget {
     }
 }
 
-fn joined(
+fn join_texts(
     label: &str,
     parts: impl Iterator<Item = Result<Json, TemplateEvalError>>,
     delimiter: &str,
@@ -370,7 +370,7 @@ impl EvalContext<'_> {
         budget.text(value.ok_or_else(|| TemplateEvalError::Missing(name.to_owned()))?)
     }
 
-    fn find(
+    fn find_in_map(
         &self,
         [map, first, second]: &[Expression; 3],
         budget: &mut Budget,

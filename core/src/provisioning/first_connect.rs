@@ -277,7 +277,7 @@ mod tests {
                 name: Name::parse("default").unwrap(),
                 verb: Verb::Found(format!(r#"{{"certificate":"{PEM}","key":"sealed:1"}}"#)),
                 conditions: Conditions::default(),
-                by: "local".to_owned(),
+                caller: "local".to_owned(),
             };
             decide(&catalog, &change, 9, Timestamp::default()).is_ok()
         };

@@ -168,7 +168,7 @@ fn both_principal_types_are_accepted_and_need_release_0_3() {
             name: Name::parse("lamps").unwrap(),
             verb: Verb::Create(format!(r#"{{"document":{document}}}"#)),
             conditions: Conditions::default(),
-            by: String::new(),
+            caller: String::new(),
         };
         change.needs_0_3()
     };
@@ -462,7 +462,7 @@ fn a_claim_enrolls_an_id_once_and_can_be_retried() {
 fn an_existing_device_follows_the_override_settings() {
     let lamp = device("lamp-1");
     let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
-    record.attributes.free = values(&[
+    record.attributes.free_form = values(&[
         ("a", "old"),
         ("b", "old"),
         (ENROLLMENT_ATTRIBUTE, "allowed"),

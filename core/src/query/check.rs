@@ -19,7 +19,7 @@ pub(super) enum Type {
 }
 
 impl Type {
-    pub(super) const fn of_field(field: &Field) -> Self {
+    pub(super) const fn from_field(field: &Field) -> Self {
         match field {
             Field::ConnectionChanged | Field::LastSeen => Self::Time,
             Field::Metric(_) | Field::Revision | Field::ConfigVersion => Self::Number,
@@ -61,7 +61,7 @@ pub(super) fn check_value(field: &Field, item: &str) -> Result<(), String> {
     check_signs(item)?;
 
     let text = unescape(item.trim_matches('"'));
-    match Type::of_field(field) {
+    match Type::from_field(field) {
         _ if item.contains(['*', '?']) => Ok(()),
         Type::Number => check_number(field, &text),
         Type::Choice if matches!(field, Field::Reason | Field::DisconnectReason) => {
@@ -140,7 +140,7 @@ pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<
     let has_unit = number(text).is_none() && number(digits).is_some() || has_decimal_comma(digits);
     let is_relative = text == "now" || text.starts_with("now-") || text.starts_with("now+");
 
-    match Type::of_field(field) {
+    match Type::from_field(field) {
         _ if text == "*" => Ok(()),
         Type::Number => check_number(field, text),
         Type::Choice => {
@@ -162,7 +162,10 @@ pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<
 
 /// Converts a date or a relative time to an instant. Returns `None` if the text needs no
 /// conversion.
-pub(super) fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Timestamp>, String> {
+pub(super) fn parse_time_bound(
+    text: &str,
+    now: Option<Timestamp>,
+) -> Result<Option<Timestamp>, String> {
     let invalid_time_error = || {
         format!(
             "`{}` is not a time: write `2027-01-31`, `2027-01-31T12:00Z`, `now-2h`, or milliseconds since 1970",

@@ -43,8 +43,8 @@ impl FieldValues for QueryableDevice<'_> {
                 let mut groups = attributes.groups.iter();
                 groups.any(|group| text(Some(group.as_str())))
             },
-            Field::Tag(name) => any_of(&attributes.tags, name, text),
-            Field::Attribute(name) => any_of(&attributes.free, name, text),
+            Field::Tag(name) => any_entry_matches(&attributes.tags, name, text),
+            Field::Attribute(name) => any_entry_matches(&attributes.free_form, name, text),
             Field::Fact(name) => attributes.any_fact(name, text),
             Field::Position => attributes
                 .position()
@@ -54,7 +54,7 @@ impl FieldValues for QueryableDevice<'_> {
             },
             Field::Revision => predicate(number(record.thing_version())),
             Field::ConnectionChanged => {
-                let changed = record.connection_changed();
+                let changed = record.connection_changed_at();
                 changed.is_some_and(|at| predicate(number(at.millis())))
             },
             Field::LastSeen => record.last_seen.is_some_and(|at| predicate(at.into())),
@@ -75,7 +75,10 @@ impl QueryableDevice<'_> {
         ];
         let standard_fields = standard_fields.into_iter().map(|field| field.as_deref());
         let groups = attributes.groups.iter().map(|group| Some(group.as_str()));
-        let custom_values = attributes.tags.values().chain(attributes.free.values());
+        let custom_values = attributes
+            .tags
+            .values()
+            .chain(attributes.free_form.values());
         let custom_values = custom_values.map(|value| Some(value.as_str()));
         let built_in = id_and_state
             .into_iter()
@@ -94,7 +97,7 @@ impl Attributes {
             .location
             .zone
             .as_ref()
-            .or_else(|| self.free.get("zone"));
+            .or_else(|| self.free_form.get("zone"));
         let location_fields = [("zone", zone), ("floor", self.location.floor.as_ref())];
         let location_fields = location_fields.into_iter().filter_map(|(name, explicit)| {
             Some((
@@ -134,7 +137,7 @@ impl Attributes {
     }
 }
 
-fn any_of(
+fn any_entry_matches(
     entries: &std::collections::BTreeMap<String, String>,
     name: &str,
     mut predicate: impl FnMut(Option<&str>) -> bool,
@@ -161,7 +164,7 @@ impl From<Timestamp> for Value<'_> {
 
 impl DeviceRecord {
     /// Returns the time of the last connect or disconnect.
-    pub fn connection_changed(&self) -> Option<Timestamp> {
+    pub fn connection_changed_at(&self) -> Option<Timestamp> {
         match &self.session {
             Some(session) => Some(match session.link {
                 Link::Up => session.connected_at,

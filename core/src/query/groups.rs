@@ -36,7 +36,7 @@ impl Query {
         }
 
         if expander.has_changed {
-            Self::read(&expander.texts.join(" "), &COMPOSED_LIMITS)
+            Self::parse_with_limits(&expander.texts.join(" "), &COMPOSED_LIMITS)
         } else {
             Ok(self.clone())
         }

@@ -92,9 +92,11 @@ pub struct Query {
     text: Arc<str>,
     tree: Node,
     /// The error for the first unsupported field.
-    not_kept: Option<Arc<QueryError>>,
+    #[serde(rename = "not_kept")]
+    unsupported_error: Option<Arc<QueryError>>,
     /// The operator that built this query. Further operands are appended without nesting.
-    joined: Option<BoolOperator>,
+    #[serde(rename = "joined")]
+    operator: Option<BoolOperator>,
 }
 
 /// The operator that combines two queries.
@@ -119,12 +121,13 @@ impl Query {
 
     /// Reads a query of the catalog. One that only an earlier release accepted keeps the meaning that it had there.
     pub fn parse_stored(text: &str) -> Result<Self, QueryError> {
-        Self::parse(text).or_else(|error| Self::read(text, &USER_LIMITS).map_err(|_error| error))
+        Self::parse(text)
+            .or_else(|error| Self::parse_with_limits(text, &USER_LIMITS).map_err(|_error| error))
     }
 
     fn parse_user_input(text: &str, now: Option<Timestamp>) -> Result<Self, QueryError> {
         if text.len() > USER_LIMITS.bytes {
-            return Self::read(text, &USER_LIMITS);
+            return Self::parse_with_limits(text, &USER_LIMITS);
         }
 
         let rewritten = rewrite::rewrite(text, now)?;
@@ -134,7 +137,7 @@ impl Query {
             depth: USER_LIMITS.depth + usize::from(rewritten.text != text),
             ..USER_LIMITS
         };
-        Self::read(&rewritten.text, &limits).map_err(|error| QueryError {
+        Self::parse_with_limits(&rewritten.text, &limits).map_err(|error| QueryError {
             column: rewritten
                 .columns
                 .get(error.column - 1)
@@ -144,13 +147,13 @@ impl Query {
         })
     }
 
-    fn read(text: &str, limits: &Limits) -> Result<Self, QueryError> {
+    fn parse_with_limits(text: &str, limits: &Limits) -> Result<Self, QueryError> {
         let (tree, unsupported) = parser::parse(text, limits)?;
         Ok(Self {
             text: text.into(),
             tree,
-            not_kept: unsupported.map(Arc::new),
-            joined: None,
+            unsupported_error: unsupported.map(Arc::new),
+            operator: None,
         })
     }
 
@@ -161,7 +164,7 @@ impl Query {
 
     /// Rejects a query with an unsupported field, which would match nothing.
     pub fn check_supported(&self) -> Result<(), &QueryError> {
-        self.not_kept.as_deref().map_or(Ok(()), Err)
+        self.unsupported_error.as_deref().map_or(Ok(()), Err)
     }
 
     /// Rejects a query on a shadow field that is not indexed.
@@ -268,7 +271,7 @@ impl Query {
             BoolOperator::Or => ("OR", Node::any(parts)),
         };
         let operand_text = |query: &Self| {
-            if query.joined == Some(operator) {
+            if query.operator == Some(operator) {
                 query.to_string()
             } else {
                 format!("({query})")
@@ -278,8 +281,11 @@ impl Query {
         Self {
             text: format!("{} {keyword} {}", operand_text(self), operand_text(other)).into(),
             tree,
-            not_kept: self.not_kept.clone().or_else(|| other.not_kept.clone()),
-            joined: Some(operator),
+            unsupported_error: self
+                .unsupported_error
+                .clone()
+                .or_else(|| other.unsupported_error.clone()),
+            operator: Some(operator),
         }
     }
 }
@@ -315,6 +321,6 @@ impl TryFrom<String> for Query {
 
     /// Uses the larger limits for queries built with [`Query::or`] and [`Query::and`].
     fn try_from(text: String) -> Result<Self, QueryError> {
-        Self::read(&text, &COMPOSED_LIMITS)
+        Self::parse_with_limits(&text, &COMPOSED_LIMITS)
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{
     Field, QueryError,
-    check::{Type, check_bound, check_value, has_decimal_comma, instant},
+    check::{Type, check_bound, check_value, has_decimal_comma, parse_time_bound},
     token::{Token, characters, tokens, unescape},
     value::number,
 };
@@ -250,21 +250,21 @@ impl<'a> Writer<'a> {
         let is_operator = bare_word.is_some_and(|word| word.chars().all(|c| ",|!=".contains(c)));
         let is_decimal = bare_word.is_some_and(has_decimal_comma);
         let is_version = field.holds_versions() || *field == Field::ConfigVersion;
-        if Type::of_field(field) == Type::Area
+        if Type::from_field(field) == Type::Area
             || is_operator && *field == Field::Any
             || is_decimal && is_version
         {
             self.position += 1;
             return Ok(());
         }
-        if is_decimal && Type::of_field(field) == Type::Number {
+        if is_decimal && Type::from_field(field) == Type::Number {
             return Err(to_error(
                 "write a decimal number with a point, or a list with `OR`".to_owned(),
             ));
         }
 
         let is_negative = self.is_negative_number();
-        let mut items = self.items()?;
+        let mut items = self.read_list_items()?;
         items
             .iter()
             .try_for_each(|item| check_value(field, item))
@@ -274,8 +274,8 @@ impl<'a> Writer<'a> {
         }
 
         // Text can contain the separator itself.
-        let unsplit_text =
-            bare_word.filter(|_| self.position == first + 1 && Type::of_field(field) == Type::Text);
+        let unsplit_text = bare_word
+            .filter(|_| self.position == first + 1 && Type::from_field(field) == Type::Text);
         items.extend(unsplit_text.map(escape_separators));
         self.out.added_terms += items.len() - 1;
         if self.out.added_terms > LISTED_MAX {
@@ -294,7 +294,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Reads the items of a list as they are written. A value without a separator is a list of one.
-    fn items(&mut self) -> Result<Vec<String>, QueryError> {
+    fn read_list_items(&mut self) -> Result<Vec<String>, QueryError> {
         let mut items = Vec::new();
         loop {
             let sign = if self.is_negative_number() { "-" } else { "" };
@@ -309,7 +309,7 @@ impl<'a> Writer<'a> {
             match self.token(0).filter(|token| is_value(*token) && !is_field) {
                 Some(Token::Phrase(text)) => items.push(format!("\"{text}\"")),
                 Some(Token::Word(word)) => {
-                    let parts = split(&format!("{sign}{word}"));
+                    let parts = split_list(&format!("{sign}{word}"));
                     ends_with_separator = parts.last().is_some_and(String::is_empty);
                     items.extend(parts.into_iter().filter(|part| !part.is_empty()));
                 },
@@ -344,7 +344,7 @@ impl<'a> Writer<'a> {
         let column = self.span(self.position).0;
         self.position += 1;
         let to_error = |cause| QueryError { column, cause };
-        if Type::of_field(field) != Type::Time {
+        if Type::from_field(field) != Type::Time {
             check_bound(field, &text, is_quoted).map_err(to_error)?;
             return Ok(text.parse().ok());
         }
@@ -361,7 +361,7 @@ impl<'a> Writer<'a> {
             ));
         }
 
-        let Some(timestamp) = instant(&text, self.now).map_err(to_error)? else {
+        let Some(timestamp) = parse_time_bound(&text, self.now).map_err(to_error)? else {
             return Ok(text.parse().ok());
         };
         self.replace(
@@ -385,7 +385,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Splits a word at the separators that are not escaped.
-fn split(text: &str) -> Vec<String> {
+fn split_list(text: &str) -> Vec<String> {
     let mut parts = Vec::new();
     let mut part = String::new();
     for (c, is_escaped) in characters(text) {

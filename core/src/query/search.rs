@@ -12,7 +12,7 @@ const WORDS_MAX: usize = 8;
 impl Query {
     /// Matches devices that have every word of `text` as a substring of a searched field. No character is special.
     pub fn search(text: &str) -> Result<Self, String> {
-        let words: Vec<_> = text.split_whitespace().map(containing).collect();
+        let words: Vec<_> = text.split_whitespace().map(substring_query).collect();
         if !(1..=WORDS_MAX).contains(&words.len()) {
             return Err(format!(
                 "a search must have 1 to {WORDS_MAX} words, but this one has {}",
@@ -29,7 +29,7 @@ impl Query {
     }
 }
 
-fn containing(text: &str) -> String {
+fn substring_query(text: &str) -> String {
     let escaped: String = text.chars().flat_map(|c| ['\\', c]).collect();
     let terms = SEARCHED_FIELDS.map(|field| format!("{field}:*{escaped}*"));
     format!("({})", terms.join(" OR "))

@@ -58,7 +58,7 @@ impl Query {
             rest = rest.get(3..).unwrap_or_default();
         }
 
-        Self::read(&texts.join(" "), &COMPOSED_LIMITS)
+        Self::parse_with_limits(&texts.join(" "), &COMPOSED_LIMITS)
     }
 }
 

@@ -25,14 +25,14 @@ fn camera() -> DeviceRecord {
             device_type: Some("camera".to_owned()),
             site: Some("North Hall".to_owned()),
             region: None,
-            unversioned: 0,
+            unversioned_revisions: 0,
             unattached_use: None,
-            relayed: None,
+            relay_state: None,
             groups: ["doors", "Floor-3"]
                 .map(|group| Name::parse(group).expect(group))
                 .into(),
             tags: pairs(&[("rack", "a-b"), ("floor", "3")]),
-            free: pairs(&[
+            free_form: pairs(&[
                 ("model", "X200"),
                 ("firmware", "1.10"),
                 ("street", "STRASSE Ü"),

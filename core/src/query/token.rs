@@ -33,7 +33,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> 
             (Some(Token::Sign("-")), 1)
         } else if first == '"' {
             let inner = rest.get(1..).unwrap_or_default();
-            let end = end_of(inner, |c| c == '"');
+            let end = find_delimiter(inner, |c| c == '"');
             if end == inner.len() {
                 let cause = "this quote is never closed".to_owned();
                 return Err(QueryError { column, cause });
@@ -45,7 +45,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> 
             return Err(QueryError { column, cause });
         } else {
             let is_delimiter = |c: char| c.is_whitespace() || "()[]{}:\"<>".contains(c);
-            let end = end_of(rest, is_delimiter);
+            let end = find_delimiter(rest, is_delimiter);
             let word = rest.get(..end).unwrap_or_default();
             (Some(Token::Word(word)), end)
         };
@@ -69,7 +69,7 @@ fn is_value_next(tokens: &[(usize, Token<'_>)]) -> bool {
 }
 
 /// Returns the byte offset of the first unescaped terminator.
-fn end_of(text: &str, is_delimiter: impl Fn(char) -> bool) -> usize {
+fn find_delimiter(text: &str, is_delimiter: impl Fn(char) -> bool) -> usize {
     let mut is_escaped = false;
     let end = text.char_indices().find(|(_, c)| {
         let is_end = !is_escaped && is_delimiter(*c);

@@ -29,9 +29,10 @@ pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
 
     let Some((index, (target_part, running_part))) = difference else {
         // Builds with different letters, such as commit hashes, have no order.
-        let letters = |version: &str| build(version).replace(|c: char| !c.is_alphabetic(), "");
+        let letters =
+            |version: &str| build_metadata(version).replace(|c: char| !c.is_alphabetic(), "");
         return letters(target) == letters(running)
-            && compare(build(target), build(running)).is_lt();
+            && compare(build_metadata(target), build_metadata(running)).is_lt();
     };
 
     let is_patch = |suffix: &[u8], base: &[u8]| {
@@ -64,7 +65,7 @@ fn is_patch_suffix(part: &[u8]) -> bool {
 }
 
 /// Returns the build metadata. Default: `0`.
-fn build(version: &str) -> &str {
+fn build_metadata(version: &str) -> &str {
     trim(version)
         .split_once('+')
         .map_or("0", |(_, metadata)| metadata)
@@ -72,7 +73,7 @@ fn build(version: &str) -> &str {
 
 /// Whether two spellings name one build: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
 pub(crate) fn is_same(left: &str, right: &str) -> bool {
-    compare(left, right).is_eq() && build(left) == build(right)
+    compare(left, right).is_eq() && build_metadata(left) == build_metadata(right)
 }
 
 /// Removes the line ending or padding of a version that was read from a file or a C buffer.

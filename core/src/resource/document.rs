@@ -119,7 +119,7 @@ impl Format {
 pub fn read(bytes: &[u8], format: Format) -> Result<Vec<Document>, DocumentError> {
     let text = text::decode(bytes)?;
     let values = match format {
-        Format::Yaml => yaml(&text)?,
+        Format::Yaml => parse_yaml(&text)?,
         Format::Json => json_values(&text)?,
         Format::Toml => toml(&text)?,
     };
@@ -136,7 +136,7 @@ pub fn read(bytes: &[u8], format: Format) -> Result<Vec<Document>, DocumentError
 }
 
 /// Warnings about unquoted YAML values whose spelling is lost because YAML reads them as numbers, such as `2.10` or `+15550100`.
-pub fn respelled_numbers(bytes: &[u8], format: Format) -> Vec<String> {
+pub fn number_format_warnings(bytes: &[u8], format: Format) -> Vec<String> {
     let Some(text) = text::decode(bytes).ok().filter(|_| format == Format::Yaml) else {
         return Vec::new();
     };
@@ -149,7 +149,7 @@ pub fn respelled_numbers(bytes: &[u8], format: Format) -> Vec<String> {
 
         let may_change = literal.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
             && !literal.parse::<i64>().is_ok_and(|number| number.to_string() == literal);
-        let parsed = may_change.then(|| yaml(&literal).ok()?.pop())??;
+        let parsed = may_change.then(|| parse_yaml(&literal).ok()?.pop())??;
         let number = matches!(parsed, Json::Number(_)).then(|| parsed.to_text())?;
 
         (number != literal).then(|| {
@@ -160,7 +160,7 @@ pub fn respelled_numbers(bytes: &[u8], format: Format) -> Vec<String> {
     warnings.collect()
 }
 
-fn yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
+fn parse_yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
     // Read `no` and `0012` as strings. The budget fits an entire catalog.
     let options = options! {
         strict_booleans: true,

@@ -45,7 +45,7 @@ impl ObjectSchema {
     }
 
     /// Checks the declared ranges and lengths, and adds the defaults of the spec's type.
-    pub(crate) fn complete(&self, spec: &Spec<'_>) -> Result<JsonObject, InvalidField> {
+    pub(crate) fn with_defaults(&self, spec: &Spec<'_>) -> Result<JsonObject, InvalidField> {
         let mut fields = spec.fields().clone();
         for field in self.fields {
             if let Shape::Integer(min, max) = field.shape {
@@ -97,7 +97,7 @@ fn scalar(text: &str) -> Json {
 }
 
 impl Spec<'_> {
-    /// Reads an integer whose range [`ObjectSchema::complete`] has checked.
+    /// Reads an integer whose range [`ObjectSchema::with_defaults`] has checked.
     pub(crate) fn declared_integer<T: TryFrom<u64>>(
         &self,
         name: &str,

@@ -59,7 +59,7 @@ impl<'a> Spec<'a> {
     }
 
     /// Reads other fields at the same pointer.
-    pub(crate) fn with<'b>(&self, fields: &'b JsonObject) -> Spec<'b> {
+    pub(crate) fn with_fields<'b>(&self, fields: &'b JsonObject) -> Spec<'b> {
         Spec {
             fields,
             pointer: self.pointer.clone(),

@@ -51,7 +51,7 @@ pub(crate) type Key = (Kind, Name);
 pub struct Catalog {
     pub(crate) kinds: BTreeMap<Kind, Resources>,
     /// Pairs of a resource and another one that needs it. `None` is never stored: it is where a lookup starts.
-    pub(crate) needed_by: SharedMap<(Key, Option<Key>), ()>,
+    pub(crate) required_by: SharedMap<(Key, Option<Key>), ()>,
     /// The groups that have a query.
     pub(crate) dynamic_groups: Resources,
     /// Pairs of a parent group, which may be missing, and its child. `None` is never stored: it is where a lookup starts.
@@ -127,7 +127,7 @@ impl Catalog {
     /// The resources that are invalid without this one.
     pub fn required_by(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
         let start = ((kind, name.clone()), None);
-        let pairs = self.needed_by.after(Some(&start));
+        let pairs = self.required_by.after(Some(&start));
         let pairs = pairs.take_while(move |((dependency, _), ())| *dependency == start.0);
         pairs
             .filter_map(|((_, dependent), ())| dependent.as_ref().map(|(kind, name)| (*kind, name)))

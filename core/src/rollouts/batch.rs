@@ -297,18 +297,24 @@ impl<'a> Batch<'a> {
 
     /// Queues the next attempt of an execution.
     pub(super) fn queue(&mut self, execution: &mut Execution) {
-        let expires = match self.rollout(&execution.key) {
+        let start_timeout = match self.rollout(&execution.key) {
             Some(rollout) => rollout.definition.expires,
-            None => execution.invocation().map(|invocation| invocation.expires),
+            None => execution
+                .invocation()
+                .map(|invocation| invocation.start_timeout),
         };
-        self.queue_for(execution, expires);
+        self.queue_with_timeout(execution, start_timeout);
     }
 
-    pub(super) fn queue_for(&mut self, execution: &mut Execution, expires: Option<Duration>) {
+    pub(super) fn queue_with_timeout(
+        &mut self,
+        execution: &mut Execution,
+        start_timeout: Option<Duration>,
+    ) {
         let now = self.context.now;
         let last_queued_at = self
             .tracker
-            .open_of(&execution.key.device)
+            .open_executions(&execution.key.device)
             .map(|open_execution| open_execution.queued_at)
             .max();
 
@@ -316,8 +322,8 @@ impl<'a> Batch<'a> {
         execution.queued_at = last_queued_at.map_or(now, |last_queued_at| {
             now.max(last_queued_at + Duration::from_millis(1))
         });
-        execution.deadline = expires.map(|expires| now + expires);
-        execution.number += 1;
+        execution.deadline = start_timeout.map(|start_timeout| now + start_timeout);
+        execution.attempt += 1;
         execution.version = 0;
         execution.started_at = None;
         execution.reason = None;
@@ -394,6 +400,6 @@ pub(super) type Attempt = (Option<u64>, u64);
 fn attempts(pending: &[&Execution]) -> Vec<Attempt> {
     let attempts = pending
         .iter()
-        .map(|execution| (execution.key.rollout(), execution.number));
+        .map(|execution| (execution.key.rollout(), execution.attempt));
     attempts.collect()
 }

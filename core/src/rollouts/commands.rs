@@ -77,7 +77,11 @@ impl ResponseTopic {
         let mut body = payload::read(format, payload)
             .map_err(|message| Code::InvalidJson.with_message(message))?;
         body.retain(|_, value| !value.is_null());
-        let (code, reason) = body.get("statusReason").map(reason).transpose()?.unzip();
+        let (code, reason) = body
+            .get("statusReason")
+            .map(parse_status_reason)
+            .transpose()?
+            .unzip();
         Ok(Request::Respond(Response {
             id,
             status: jobs::status(&body, &[Status::TimedOut])?,
@@ -127,7 +131,7 @@ fn is_identifier(text: &str) -> bool {
     (1..=IDENTIFIER_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-fn reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
+fn parse_status_reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
     let text = |name| value.get(name).and_then(Value::as_str);
     let code = text("reasonCode").filter(|code| is_identifier(code));
     let code = code.ok_or_else(|| {
@@ -212,13 +216,13 @@ pub(super) fn check(
 /// redelivery from a retry.
 pub(super) fn id(execution: &Execution) -> String {
     match &execution.key.source {
-        Source::Rollout(rollout) => format!("{ROLLOUT_ID_PREFIX}{rollout}-{}", execution.number),
+        Source::Rollout(rollout) => format!("{ROLLOUT_ID_PREFIX}{rollout}-{}", execution.attempt),
         Source::Command(id) => id.to_string(),
     }
 }
 
 /// Parses an execution ID into its source and attempt number.
-pub(super) fn source_of(id: &Name) -> (Source, u64) {
+pub(super) fn parse_execution_id(id: &Name) -> (Source, u64) {
     let parsed = id
         .as_str()
         .strip_prefix(ROLLOUT_ID_PREFIX)
@@ -229,7 +233,7 @@ pub(super) fn source_of(id: &Name) -> (Source, u64) {
     parsed.unwrap_or_else(|| (Source::Command(id.clone()), 1))
 }
 
-fn target(execution: &Execution) -> &'static str {
+fn target_kind(execution: &Execution) -> &'static str {
     match execution.invocation().map(|invocation| invocation.delivery) {
         Some(Delivery::OnceToClient) => "client",
         Some(Delivery::OnceToThing | Delivery::UntilAnswered) | None => "thing",
@@ -243,7 +247,7 @@ pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) 
         Some("application/cbor") => "/cbor",
         _ => "",
     };
-    let target = target(execution);
+    let target = target_kind(execution);
     let device = &execution.key.device;
     let id = id(execution);
     let topic = format!("$aws/commands/{target}s/{device}/executions/{id}/request{format}");
@@ -264,7 +268,7 @@ pub(super) fn event(execution: &Execution, command: &Command) -> Option<Message>
     let name = command.name.as_str();
     let status = execution.status.aws_command_status();
     if matches!(execution.status, Status::Waiting | Status::Sent)
-        || execution.number == 0
+        || execution.attempt == 0
         || name.contains('+')
     {
         return None;
@@ -277,7 +281,7 @@ pub(super) fn event(execution: &Execution, command: &Command) -> Option<Message>
         "status": status,
         "statusReason": execution.code.as_ref().map(reason),
         "commandArn": arn("command", name),
-        "targetArn": arn(target(execution), execution.key.device.as_str()),
+        "targetArn": arn(target_kind(execution), execution.key.device.as_str()),
         "timestamp": execution.updated_at.millis(),
     });
 

@@ -52,13 +52,13 @@ impl Execution {
 
         // The device has overwritten the copied version before, as it would a component's. Do not repeat the job again.
         if is_confirmed && self.installations() > 1 {
-            self.before = None;
+            self.baseline = None;
         }
     }
 
     /// Whether a result still counts for an ended job, which the device may have run without `IN_PROGRESS`.
     pub(super) fn accepts_late_result(&self, status: Status) -> bool {
-        self.number > 0
+        self.attempt > 0
             && match self.code.as_deref() {
                 Some(RESULT_NOT_REPORTED | VERSION_CHANGED) => {
                     matches!(status, Status::Succeeded | Status::Failed)
@@ -109,12 +109,12 @@ impl Batch<'_> {
             update.status = Status::Succeeded;
         } else if is_confirmed && self.has_reported_during(execution)? {
             // The device maintains its version itself, and the image may be for a component.
-            execution.before = None;
+            execution.baseline = None;
             update.status = Status::Succeeded;
         } else if can_wait {
             execution.await_version(is_confirmed);
             update.status = Status::InProgress;
-            update.step = if is_confirming {
+            update.step_timer = if is_confirming {
                 StepTimer::Keep
             } else {
                 StepTimer::Set(firmware.confirm_within)
@@ -194,7 +194,7 @@ impl Batch<'_> {
 
     /// Ends the queued jobs whose version a device runs by now, before the device fetches one again.
     pub(super) fn finish_installed(&mut self, device: &ClientId) -> ReadResult {
-        let queued = self.tracker.open_of(device).filter(|job| {
+        let queued = self.tracker.open_executions(device).filter(|job| {
             job.status == Status::Queued
                 && job.retries == (0, 0)
                 && self.checked_firmware(&job.key).is_some()

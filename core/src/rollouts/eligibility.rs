@@ -32,10 +32,10 @@ impl Skip {
         }
     }
 
-    fn explain(self, execution: &mut Execution) {
+    fn record_reason(self, execution: &mut Execution) {
         if self.code == ALREADY_INSTALLED {
             // A continuous rollout takes the device back if it returns to a lower version.
-            execution.before = Some(String::new());
+            execution.baseline = Some(String::new());
         }
         execution.code = Some(self.code.to_owned());
         execution.reason = Some(self.reason);
@@ -66,7 +66,7 @@ impl<'a> Batch<'a> {
             return Vec::new();
         }
         self.tracker
-            .open_of(&key.device)
+            .open_executions(&key.device)
             .filter(|other| other.key != *key && self.checked_firmware(&other.key).is_some())
             .collect()
     }
@@ -103,7 +103,7 @@ impl<'a> Batch<'a> {
 
     pub(super) fn expect_version(&self, execution: &mut Execution, version: Option<&str>) {
         if self.firmware(&execution.key).is_some() {
-            execution.before = Some(version.unwrap_or_default().to_owned());
+            execution.baseline = Some(version.unwrap_or_default().to_owned());
         }
     }
 
@@ -129,7 +129,7 @@ impl<'a> Batch<'a> {
             .key
             .rollout()
             .and_then(|id| self.tracker.progress.get(&id));
-        let is_initial = progress.is_none_or(|progress| progress.settled == 0);
+        let is_initial = progress.is_none_or(|progress| progress.applied_revision == 0);
         let running = running_version(&record);
         let is_chosen = is_initial && !self.was_updated_before_start(&execution.key, running)?;
         self.expect_version(execution, running.filter(|_| is_chosen));
@@ -137,7 +137,7 @@ impl<'a> Batch<'a> {
         if let Some(skip) = self.find_skip(execution, &record)?
             && (skip.code == WRONG_TYPE || self.other_updates(&execution.key).is_empty())
         {
-            skip.explain(execution);
+            skip.record_reason(execution);
             execution.status = Status::Skipped;
         }
         Ok(())
@@ -160,7 +160,7 @@ impl<'a> Batch<'a> {
             ..execution.clone()
         };
         if is_reset {
-            next.before = None;
+            next.baseline = None;
             next.details.clear();
         }
 
@@ -193,7 +193,7 @@ impl<'a> Batch<'a> {
             let key = &execution.key;
             self.prevent_repeats(key)?;
 
-            let others = self.tracker.open_of(&key.device).filter(|other| {
+            let others = self.tracker.open_executions(&key.device).filter(|other| {
                 self.checked_firmware(&other.key).is_some()
                     && !self.is_newer(self.rollout(&other.key), key)
             });
@@ -271,7 +271,7 @@ impl<'a> Batch<'a> {
         if execution.status.is_open() {
             self.mark_obsolete(execution)?;
         }
-        skip.explain(execution);
+        skip.record_reason(execution);
         if execution.is_fetched() {
             // Only the site knows whether the device has started.
             self.cancel_at_site(execution);
@@ -333,8 +333,8 @@ impl<'a> Batch<'a> {
         if !firmware.has_version(Some(running)) {
             for newer in self.context.rollouts.iter() {
                 if self.is_newer(Some(newer), key)
-                    && let Some(update) = self.update_to(running, newer, key)?
-                    && (update.number > 0 || is_rollback(&update, newer, firmware))
+                    && let Some(update) = self.find_update_to_version(running, newer, key)?
+                    && (update.attempt > 0 || is_rollback(&update, newer, firmware))
                 {
                     return Ok(Some(Skip::superseded(&update)));
                 }
@@ -366,7 +366,7 @@ impl<'a> Batch<'a> {
             }));
         }
 
-        let reason = match execution.before.as_deref() {
+        let reason = match execution.baseline.as_deref() {
             // Release 0.3 stored no baseline.
             None | Some("") if firmware.is_below(Some(running)) => {
                 format!("the device runs the newer version {running}: set `force` to downgrade")
@@ -390,8 +390,8 @@ impl<'a> Batch<'a> {
             .iter()
             .filter(|other| !self.is_newer(Some(other), key))
         {
-            if let Some(update) = self.update_to(running, older, key)?
-                && update.number > 0
+            if let Some(update) = self.find_update_to_version(running, older, key)?
+                && update.attempt > 0
                 && !matches!(update.status, Status::Skipped | Status::Canceled)
                 && (update.status.is_open() || Some(update.updated_at) >= began_at)
             {
@@ -400,7 +400,7 @@ impl<'a> Batch<'a> {
         }
 
         // The baseline was missing or stale, and the device still runs its previous update.
-        if execution.before.as_deref() != Some("")
+        if execution.baseline.as_deref() != Some("")
             && self
                 .previous_update(key)?
                 .and_then(|update| self.firmware(&update.key))
@@ -422,7 +422,7 @@ impl<'a> Batch<'a> {
         };
 
         let baseline = execution
-            .before
+            .baseline
             .as_deref()
             .filter(|before| !before.is_empty());
         if baseline.is_some() && !firmware.has_version(baseline) {
@@ -435,7 +435,7 @@ impl<'a> Batch<'a> {
         let version = self
             .firmware(&previous.key)
             .and_then(|other| other.version.as_deref());
-        let is_unrecorded = previous.before.is_none() || previous.status != Status::Succeeded;
+        let is_unrecorded = previous.baseline.is_none() || previous.status != Status::Succeeded;
         // An owner on release 0.3 may have ended any job, so a rollback is always sent.
         Ok(firmware.is_below(version) || (is_unrecorded && !firmware.has_version(version)))
     }
@@ -458,7 +458,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the device's execution in another rollout, if that rollout installs this version.
-    pub(super) fn update_to(
+    pub(super) fn find_update_to_version(
         &self,
         version: &str,
         other: &Rollout,

@@ -114,11 +114,13 @@ pub struct Invocation {
     pub command: Command,
     pub delivery: Delivery,
     /// Time allowed for the device to start.
-    pub expires: Duration,
+    #[serde(rename = "expires")]
+    pub start_timeout: Duration,
     /// Time allowed after the start.
     pub timeout: Option<Duration>,
     /// The sender.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub sender: String,
     /// Opaque JSON that is returned to the sender. May be empty.
     pub annotations: String,
 }
@@ -145,7 +147,8 @@ pub struct Execution {
     pub task: Task,
     pub status: Status,
     /// The attempt number. Increases each time the execution is queued.
-    pub number: u64,
+    #[serde(rename = "number")]
+    pub attempt: u64,
     /// 1 when queued. Increases with each change.
     pub version: u64,
     /// The retries after failures, and after timeouts.
@@ -167,12 +170,14 @@ pub struct Execution {
     /// The state at release: a version, an undo patch or certificate IDs. For a profile command,
     /// the published payload. For firmware, the version that the device is expected to run, or an
     /// empty text if that is unknown.
-    pub before: Option<String>,
+    #[serde(rename = "before")]
+    pub baseline: Option<String>,
     /// A rollback has written `before` back, or a profile command has written its desired state.
     /// For a job: the cloud has addressed it to a site. A device cannot forge this, unlike `details`.
     pub is_restored: bool,
     /// The last request that changed the execution. Deduplicates a gateway's retries.
-    pub request: Option<RequestId>,
+    #[serde(rename = "request")]
+    pub last_request: Option<RequestId>,
 }
 
 impl Execution {
@@ -183,7 +188,7 @@ impl Execution {
             name,
             task,
             status: Status::Waiting,
-            number: 0,
+            attempt: 0,
             version: 0,
             retries: (0, 0),
             queued_at: now,
@@ -194,9 +199,9 @@ impl Execution {
             code: None,
             details: Details::new(),
             result: None,
-            before: None,
+            baseline: None,
             is_restored: false,
-            request: None,
+            last_request: None,
         }
     }
 
@@ -225,7 +230,7 @@ impl Execution {
 
     /// Returns whether the execution was released to an earlier device with the same ID.
     pub(super) fn predates_device(&self, record: &DeviceRecord, now: Timestamp) -> bool {
-        self.number > 0 && self.queued_at < record.created_at && record.created_at <= now
+        self.attempt > 0 && self.queued_at < record.created_at && record.created_at <= now
     }
 
     /// Returns whether the execution waits for its device to act.
@@ -275,7 +280,7 @@ impl Execution {
 
     /// Estimates the size in memory or in a message.
     pub fn estimated_bytes(&self) -> usize {
-        let texts = [&self.reason, &self.result, &self.before]
+        let texts = [&self.reason, &self.result, &self.baseline]
             .into_iter()
             .flatten();
         let texts: usize = texts.chain(self.details.values()).map(String::len).sum();

@@ -226,7 +226,7 @@ impl Catalog {
     pub(crate) fn rollouts_using(&self, artifact: &Name) -> Vec<Rollout> {
         self.list(Kind::Rollout, None)
             .filter(|(_, resource)| resource.spec.contains(artifact.as_str()))
-            .filter_map(|(name, resource)| self.rollout_of(name, resource))
+            .filter_map(|(name, resource)| self.parse_rollout(name, resource))
             .filter(|rollout| !rollout.status.state.has_ended() && rollout.files.uses(artifact))
             .collect()
     }

@@ -93,7 +93,7 @@ impl Batch<'_> {
         }
 
         execution.details.clear();
-        execution.before = None;
+        execution.baseline = None;
         if let Some(site) = site {
             if let Err(reason) = self.prepare_for_site(execution, record)? {
                 self.end_with(execution, Status::Failed, reason);
@@ -107,7 +107,7 @@ impl Batch<'_> {
 
     /// Returns the open commands of a device that a site has to send, oldest first, each as a command to this device alone.
     pub(super) fn fetch_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
-        let executions = self.tracker.open_of(device);
+        let executions = self.tracker.open_executions(device);
         let mut executions: Vec<_> = executions
             .filter(|execution| {
                 execution.is_command()
@@ -126,21 +126,21 @@ impl Batch<'_> {
             let remaining = execution
                 .deadline
                 .map(|deadline| deadline.since(self.context.now));
-            let expires =
+            let start_timeout =
                 remaining.map_or(UNLIMITED, |remaining| remaining.saturating_sub(extension));
             let invocation = execution.invocation().cloned().or_else(|| {
                 Some(Invocation {
                     command: self.command(execution)?,
                     delivery: Delivery::UntilAnswered,
-                    expires,
+                    start_timeout,
                     timeout,
-                    by: format!("rollout {}", execution.name),
+                    sender: format!("rollout {}", execution.name),
                     annotations: String::new(),
                 })
             });
             if let Some(invocation) = invocation {
                 execution.task = Task::Direct(Box::new(Invocation {
-                    expires,
+                    start_timeout,
                     ..invocation
                 }));
             }

@@ -14,7 +14,7 @@ use super::{
     eligibility::running_version,
     execution_record::{Execution, Key},
     execution_status::Status,
-    patch::{effective, is_patch_applied, kept_field, partial_undo},
+    patch::{effective_state, is_patch_applied, kept_field, partial_undo},
 };
 use crate::{
     configurations::{ConfigAction, plan_shadow_update, staged},
@@ -78,14 +78,16 @@ impl Batch<'_> {
     ) -> ReadResult<Option<String>> {
         Ok(match (self.context.store.record(device)?, action) {
             (None, _) => Some("there is no such device".to_owned()),
-            (Some(record), Action::Configuration(name, _)) => {
-                self.context.plan.stageable(&record.attributes, name).err()
-            },
+            (Some(record), Action::Configuration(name, _)) => self
+                .context
+                .plan
+                .stageable_configuration(&record.attributes, name)
+                .err(),
             (Some(_), _) => None,
         })
     }
 
-    /// Captures [`Execution::before`] when a device is released, or returns the reason to skip the
+    /// Captures [`Execution::baseline`] when a device is released, or returns the reason to skip the
     /// device.
     pub(super) fn capture_undo(
         &self,
@@ -111,13 +113,14 @@ impl Batch<'_> {
             Action::Job { .. } | Action::Command(_) => Ok(None),
             Action::RenewCertificate => Ok(Some(store.certificates(device)?.join(" "))),
             Action::Configuration(name, _) => {
-                let configuration = self.context.plan.stageable(attributes, name);
+                let configuration = self.context.plan.stageable_configuration(attributes, name);
                 configuration.map(|configuration| {
                     Some(staged::version(attributes, name, configuration).to_string())
                 })
             },
             Action::Shadow(kind, patch) => {
-                let current = effective(&ConfigShadow::from_shadow(&store.shadow(device, kind)?));
+                let current =
+                    effective_state(&ConfigShadow::from_shadow(&store.shadow(device, kind)?));
                 Ok(Some(undo_patch(
                     &apply_merge_patch(&current, patch),
                     &current,
@@ -145,14 +148,14 @@ impl Batch<'_> {
         action: &Action,
         execution: &mut Execution,
     ) -> ReadResult {
-        let undo = undo(action, execution).filter(|_| execution.status != Status::Reverting);
+        let undo = undo_action(action, execution).filter(|_| execution.status != Status::Reverting);
         let device = &execution.key.device;
         let Some(undo) = undo else {
             return Ok(());
         };
 
         let Some(record) = self.context.store.record(device)? else {
-            execution.before = None;
+            execution.baseline = None;
             self.end_with(execution, Status::Skipped, "the device was deleted");
             return Ok(());
         };
@@ -163,7 +166,7 @@ impl Batch<'_> {
                 && !self.is_in_effect(&undo, device, &record)?
                 && !self.narrow_rollback(execution, (action, &undo))?
         {
-            execution.before = None;
+            execution.baseline = None;
             self.end_with(
                 execution,
                 Status::Skipped,
@@ -189,12 +192,12 @@ impl Batch<'_> {
 
         let shadow =
             ConfigShadow::from_shadow(&self.context.store.shadow(&execution.key.device, kind)?);
-        let undo_patch = partial_undo(&effective(&shadow), patch, Some(undo_patch));
+        let undo_patch = partial_undo(&effective_state(&shadow), patch, Some(undo_patch));
         if undo_patch.is_empty() {
             return Ok(false);
         }
 
-        execution.before = Some(Json::Object(undo_patch).to_text());
+        execution.baseline = Some(Json::Object(undo_patch).to_text());
         execution.reason =
             Some("fields that were changed again keep their newer values".to_owned());
         Ok(true)
@@ -209,7 +212,7 @@ impl Batch<'_> {
             return Ok(false);
         };
         let action = &rollout.definition.action;
-        Ok(undo(action, execution).is_some()
+        Ok(undo_action(action, execution).is_some()
             && (self.tracker.effects_in_flight.contains_key(key)
                 || self.is_in_effect(action, &key.device, &record)?))
     }
@@ -224,7 +227,7 @@ impl Batch<'_> {
     ) -> ReadResult<bool> {
         if let Action::Shadow(kind, patch) = action
             && is_patch_applied(
-                &effective(&ConfigShadow::from_shadow(
+                &effective_state(&ConfigShadow::from_shadow(
                     &self.context.store.shadow(device, kind)?,
                 )),
                 patch,
@@ -265,7 +268,7 @@ impl Batch<'_> {
             }
         }
 
-        execution.before = None;
+        execution.baseline = None;
         self.set_status(execution, Status::Reverted);
         Ok(())
     }
@@ -286,7 +289,7 @@ impl Batch<'_> {
 
         let is_reverting = execution.status == Status::Reverting;
         let undo = is_reverting
-            .then(|| undo(forward_action, execution))
+            .then(|| undo_action(forward_action, execution))
             .flatten();
         let action = undo.as_ref().unwrap_or(forward_action);
 
@@ -387,7 +390,7 @@ impl Batch<'_> {
 
     pub(super) fn fail(&mut self, execution: &mut Execution, mut reason: String) {
         if execution.status == Status::Reverting {
-            execution.before = None;
+            execution.baseline = None;
             execution.end_withdrawal();
             reason = format!("cannot roll back: {reason}");
         }
@@ -441,7 +444,7 @@ impl Batch<'_> {
     ) -> ReadResult<ActionProgress> {
         let plan = self.context.plan;
         let attributes = &record.attributes;
-        let configuration = match plan.stageable(attributes, name) {
+        let configuration = match plan.stageable_configuration(attributes, name) {
             Ok(configuration) if configuration.versions.contains_key(&version) => configuration,
             Ok(_) => {
                 return Ok(ActionProgress::failed(format!(
@@ -494,14 +497,14 @@ impl Batch<'_> {
 }
 
 /// Returns the inverse action.
-fn undo(action: &Action, execution: &Execution) -> Option<Action> {
-    let before = execution.before.as_deref()?;
+fn undo_action(action: &Action, execution: &Execution) -> Option<Action> {
+    let baseline = execution.baseline.as_deref()?;
     match action {
         Action::Configuration(name, _) => {
-            Some(Action::Configuration(name.clone(), before.parse().ok()?))
+            Some(Action::Configuration(name.clone(), baseline.parse().ok()?))
         },
-        Action::Shadow(kind, _) => Some(Action::Shadow(kind.clone(), members(before).ok()?)),
-        Action::Edit(_) => Some(Action::Edit(members(before).ok()?)),
+        Action::Shadow(kind, _) => Some(Action::Shadow(kind.clone(), members(baseline).ok()?)),
+        Action::Edit(_) => Some(Action::Edit(members(baseline).ok()?)),
         Action::Job { .. } | Action::Command(_) | Action::RenewCertificate => None,
     }
 }

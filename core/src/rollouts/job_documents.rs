@@ -71,7 +71,7 @@ impl ObjectWriter {
             .with("statusDetails", details)
     }
 
-    fn at(now: Timestamp) -> Self {
+    fn with_timestamp(now: Timestamp) -> Self {
         Self::default().with("timestamp", now.seconds())
     }
 
@@ -86,7 +86,7 @@ fn summary(execution: &Execution) -> ObjectWriter {
         .with("queuedAt", execution.queued_at.seconds())
         .with("startedAt", execution.started_at.map(Timestamp::seconds))
         .with("lastUpdatedAt", execution.updated_at.seconds())
-        .with("executionNumber", execution.number)
+        .with("executionNumber", execution.attempt)
         .with("versionNumber", execution.version)
 }
 
@@ -96,7 +96,7 @@ fn summaries<'a>(executions: impl Iterator<Item = &'a Execution>, status: Status
     format!("[{}]", matching.join(","))
 }
 
-fn described(execution: &Execution, now: Timestamp) -> ObjectWriter {
+fn describe_execution(execution: &Execution, now: Timestamp) -> ObjectWriter {
     let deadline = execution
         .deadline
         .filter(|_| execution.status == Status::InProgress);
@@ -132,7 +132,7 @@ impl ResponseOptions {
 
     /// Builds the body of a successful response.
     pub fn accepted(&self, reply: &Reply, transport: JobTransport, now: Timestamp) -> Bytes {
-        let response = ObjectWriter::at(now).with("clientToken", &self.token);
+        let response = ObjectWriter::with_timestamp(now).with("clientToken", &self.token);
         let document = reply.document.as_deref().filter(|_| self.with_document);
         let executions = || reply.executions.iter();
         let first = reply.executions.first();
@@ -146,7 +146,8 @@ impl ResponseOptions {
                 .raw("queuedJobs", Some(&summaries(executions(), Status::Queued))),
             ResponseShape::Execution => {
                 let execution = first.map(|execution| {
-                    described(execution, now).with("thingName", execution.key.device.as_str())
+                    describe_execution(execution, now)
+                        .with("thingName", execution.key.device.as_str())
                 });
                 response.child(
                     "execution",
@@ -162,7 +163,7 @@ impl ResponseOptions {
 
     /// Builds the body of an MQTT error response.
     pub fn rejected(&self, rejection: &Rejection, now: Timestamp) -> Bytes {
-        let response = ObjectWriter::at(now)
+        let response = ObjectWriter::with_timestamp(now)
             .with("clientToken", &self.token)
             .with("code", rejection.code)
             .with("message", &rejection.message)
@@ -195,7 +196,11 @@ pub(super) fn notify(
         None => format!("$aws/things/{device}/jobs/notify"),
         Some(namespace) => format!("$aws/things/{device}/jobs/notify-namespace-{namespace}"),
     };
-    message(topic, ObjectWriter::at(now).child("jobs", Some(jobs)), now)
+    message(
+        topic,
+        ObjectWriter::with_timestamp(now).child("jobs", Some(jobs)),
+        now,
+    )
 }
 
 /// Builds the notification that a device's next job changed.
@@ -204,10 +209,15 @@ pub(super) fn notify_next(
     next: Option<(&Execution, &str)>,
     now: Timestamp,
 ) -> Message {
-    let next = next
-        .map(|(next, document)| described(next, now).document(Some(document), JobTransport::Mqtt));
+    let next = next.map(|(next, document)| {
+        describe_execution(next, now).document(Some(document), JobTransport::Mqtt)
+    });
     let topic = format!("$aws/things/{device}/jobs/notify-next");
-    message(topic, ObjectWriter::at(now).child("execution", next), now)
+    message(
+        topic,
+        ObjectWriter::with_timestamp(now).child("execution", next),
+        now,
+    )
 }
 
 /// Uses a fixed region, because an event has no request to take one from.
@@ -221,7 +231,7 @@ pub fn event(execution: &Execution) -> Option<Message> {
         key,
         name,
         status,
-        number,
+        attempt: number,
         ..
     } = execution;
     let has_ended = !status.is_open() && *status != Status::Waiting && *number > 0;
@@ -230,7 +240,7 @@ pub fn event(execution: &Execution) -> Option<Message> {
     }
 
     let operation = status.aws_job_status().to_lowercase();
-    let body = ObjectWriter::at(execution.updated_at)
+    let body = ObjectWriter::with_timestamp(execution.updated_at)
         .with("eventType", "JOB_EXECUTION")
         .with(
             "eventId",
@@ -253,7 +263,7 @@ pub fn job_event(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Option<M
     let operation = if is_aborted { "canceled" } else { "completed" };
     let is_continuous = rollout.definition.targets.is_continuous;
 
-    let body = ObjectWriter::at(now)
+    let body = ObjectWriter::with_timestamp(now)
         .with("eventType", "JOB")
         .with("eventId", format!("{}-{}", rollout.id(), rollout.revision))
         .with("operation", operation)

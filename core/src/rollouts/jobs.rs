@@ -150,11 +150,11 @@ fn request(
         Operation::Update(job) => Request::Update(Update {
             namespace,
             job: parse_id(job)?,
-            number: number(body, "executionNumber")?,
+            attempt: number(body, "executionNumber")?,
             expected_version: number(body, "expectedVersion")?,
             status: status(body, &[])?,
             details: status_details()?,
-            step: step(body)?,
+            step_timer: step(body)?,
         }),
     })
 }

@@ -80,7 +80,7 @@ impl Batch<'_> {
     pub(super) fn mark_obsolete(&mut self, execution: &Execution) -> ReadResult {
         let device = execution.key.device.clone();
         let selector = match &execution.task {
-            Task::Change => match self.shadow_of(execution) {
+            Task::Change => match self.target_shadow(execution) {
                 Some(shadow) => self.old_deltas(&device, shadow)?,
                 None => None,
             },

@@ -41,7 +41,7 @@ fn is_same(left: &Json, right: &Json) -> bool {
 }
 
 /// The effective state of a device: its desired values, and its reported values where none is desired.
-pub(super) fn effective(shadow: &ConfigShadow) -> JsonObject {
+pub(super) fn effective_state(shadow: &ConfigShadow) -> JsonObject {
     apply_merge_patch(&shadow.reported, &shadow.desired)
 }
 

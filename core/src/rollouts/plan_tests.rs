@@ -54,7 +54,7 @@ impl CatalogFixture {
             name: name(of),
             verb,
             conditions: Conditions::default(),
-            by: "anna".to_owned(),
+            caller: "anna".to_owned(),
         };
         self.revision += 1;
         match decide(&self.catalog, &change, self.revision, self.now)? {
@@ -303,7 +303,7 @@ fn a_rate_rises_with_successes_and_is_kept_over_ten_minutes() {
         .rate
         .unwrap();
     for (succeeded, due) in [(99, 100), (250, 400), (1_000_000, 6_000)] {
-        let per_minute = rate.at(&counts(&[(Is::Succeeded, succeeded)]));
+        let per_minute = rate.current_per_minute(&counts(&[(Is::Succeeded, succeeded)]));
         let mut bucket = ReleaseLimiter::default();
         let taken =
             (0..750).map(|look| bucket.take(2_000, per_minute, Tick::from_millis(look * 800)));
@@ -326,7 +326,9 @@ fn a_rolled_out_version_applies_until_another_is_activated() {
     };
 
     let (mut attributes, first) = (Attributes::default(), plan("v1.0", "a"));
-    let configuration = first.stageable(&attributes, &name("c")).unwrap();
+    let configuration = first
+        .stageable_configuration(&attributes, &name("c"))
+        .unwrap();
     let entry = staged::attribute_with(
         &attributes,
         &name("c"),
@@ -334,7 +336,7 @@ fn a_rolled_out_version_applies_until_another_is_activated() {
         "v1.1".parse().unwrap(),
     );
     attributes
-        .free
+        .free_form
         .insert(staged::STAGED_ATTRIBUTE.to_owned(), entry.unwrap());
 
     for (active, expected) in [("v1.0", "v1.1"), ("v1.1", "v1.1"), ("v1.0", "v1.0")] {
@@ -350,10 +352,12 @@ fn a_rolled_out_version_applies_until_another_is_activated() {
     }
 
     attributes
-        .free
+        .free_form
         .insert("config-pin".to_owned(), "v1.0".to_owned());
     assert_eq!(
-        first.stageable(&attributes, &name("c")).unwrap_err(),
+        first
+            .stageable_configuration(&attributes, &name("c"))
+            .unwrap_err(),
         "it is pinned to v1.0"
     );
 }

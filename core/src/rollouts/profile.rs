@@ -47,7 +47,7 @@ impl Execution {
     pub fn published(&self) -> Option<Published> {
         Some(Published {
             topic: self.details.get(TOPIC)?.clone(),
-            payload: self.before.clone().filter(|_| self.is_command())?,
+            payload: self.baseline.clone().filter(|_| self.is_command())?,
             response_key: self.details.get(AWAITS).cloned(),
         })
     }
@@ -134,7 +134,7 @@ impl Batch<'_> {
                  rule, published, ..
              }| {
                 execution.details.insert(TOPIC.to_owned(), published.topic);
-                execution.before = Some(published.payload);
+                execution.baseline = Some(published.payload);
                 if rule.desired.is_some() {
                     execution
                         .details
@@ -202,15 +202,17 @@ impl Batch<'_> {
     /// Commands with the same name must arrive in order, and the later one must include the state
     /// that the earlier one stored.
     fn must_wait(&self, execution: &Execution, command: &Command) -> bool {
-        self.tracker.open_of(&execution.key.device).any(|other| {
-            let has_same_name = || {
-                self.command(other)
-                    .is_some_and(|other_command| other_command.name == command.name)
-            };
-            other.is_command()
-                && other.queued_at < execution.queued_at
-                && (command.is_serial || other.status == Status::Queued && has_same_name())
-        })
+        self.tracker
+            .open_executions(&execution.key.device)
+            .any(|other| {
+                let has_same_name = || {
+                    self.command(other)
+                        .is_some_and(|other_command| other_command.name == command.name)
+                };
+                other.is_command()
+                    && other.queued_at < execution.queued_at
+                    && (command.is_serial || other.status == Status::Queued && has_same_name())
+            })
     }
 
     fn publish(
@@ -228,7 +230,7 @@ impl Batch<'_> {
 
         execution.deadline = Some(now + rendered.rule.timeout);
         execution.details.insert(TOPIC.to_owned(), topic.clone());
-        execution.before = Some(payload.clone());
+        execution.baseline = Some(payload.clone());
         self.changes.messages.push(Message {
             expires_at: execution.deadline,
             ..Message::from_cluster(topic, payload.into(), rendered.rule.qos, now)
@@ -263,7 +265,7 @@ impl Batch<'_> {
         id: RequestId,
         response: CommandResponse,
     ) -> Option<Execution> {
-        let waiting = self.tracker.open_of(device);
+        let waiting = self.tracker.open_executions(device);
         let waiting = waiting.filter(|execution| {
             execution
                 .details
@@ -273,7 +275,7 @@ impl Batch<'_> {
         let waiting = waiting.filter(|execution| execution.is_command());
         let mut execution = waiting.min_by_key(|execution| execution.queued_at)?.clone();
 
-        execution.request = Some(id);
+        execution.last_request = Some(id);
         execution.result = Some(json!({ "answer": { "s": response.payload } }).to_string());
         match response.failure {
             Some(reason) => self.end_with(&mut execution, Status::Failed, reason),
@@ -292,7 +294,7 @@ fn is_online(record: Option<&DeviceRecord>) -> bool {
 /// although it has been silent.
 fn is_known_offline(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| {
-        let relayed = record.attributes.relayed.as_deref();
+        let relayed = record.attributes.relay_state.as_deref();
         record.presence == Presence::Offline
             && relayed.is_none_or(RelayState::is_announced_offline)
             && record.reason != Reason::HeartbeatLate

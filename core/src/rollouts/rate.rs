@@ -39,7 +39,7 @@ impl Default for Rate {
 
 impl Rate {
     /// Returns the current rate in devices per minute.
-    pub fn at(&self, counts: &Counts) -> f64 {
+    pub fn current_per_minute(&self, counts: &Counts) -> f64 {
         let max = f64::from(self.per_minute);
         let Some(growth) = self.growth else {
             return max;

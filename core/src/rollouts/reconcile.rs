@@ -60,7 +60,7 @@ impl Batch<'_> {
                 let backlog = self.backlog(rollout)?;
                 self.tracker.backlog.insert(id, backlog);
                 self.tracker.active.insert(id, Arc::clone(rollout));
-                self.update_progress(id, |progress| progress.seen = rollout.revision);
+                self.update_progress(id, |progress| progress.started_revision = rollout.revision);
                 self.tracker.revision = self.tracker.revision.max(rollout.revision);
             }
         }
@@ -72,7 +72,7 @@ impl Batch<'_> {
         self.tracker.backlog.remove(&id);
         self.tracker.active.remove(&id);
 
-        for device in self.tracker.unfinished(id) {
+        for device in self.tracker.unfinished_devices(id) {
             let key = Key::for_rollout(id, device);
             if let Some(execution) = self.tracker.open_executions.get(&key).cloned() {
                 self.remove(&execution);
@@ -103,7 +103,7 @@ impl Batch<'_> {
         let active = self.tracker.active.get(&rollout.id());
         let has_new_files = active.is_some_and(|active| active.files != rollout.files);
         if state == State::Aborting || rollout.is_continuous() || has_new_files {
-            devices = self.tracker.unfinished(rollout.id());
+            devices = self.tracker.unfinished_devices(rollout.id());
         }
 
         if self.accepts_targets(rollout) {
@@ -124,7 +124,7 @@ impl Batch<'_> {
             return false;
         }
         let progress = self.tracker.progress.get(&rollout.id());
-        let is_new = progress.is_none_or(|progress| progress.settled == 0);
+        let is_new = progress.is_none_or(|progress| progress.applied_revision == 0);
         rollout.is_continuous() || (is_new && rollout.status.state.is_live())
     }
 
@@ -162,28 +162,30 @@ impl Batch<'_> {
             return self.reconcile(&Key::for_rollout(id, device));
         }
         entry.remove();
-        self.update_progress(id, |progress| progress.settled = progress.seen);
+        self.update_progress(id, |progress| {
+            progress.applied_revision = progress.started_revision;
+        });
         Ok(())
     }
 
     /// Releases waiting devices until this shard has released `limit`, or the batch is full.
     pub fn release(&mut self, id: u64, limit: u64) -> Result<(), RowReadError> {
-        self.release_some(id, limit, false)
+        self.release_up_to(id, limit, false)
     }
 
     /// Like `release`, but moves absent devices to the end of the queue.
-    pub fn release_present(&mut self, id: u64, limit: u64) -> Result<(), RowReadError> {
-        self.release_some(id, limit, true)
+    pub fn release_online(&mut self, id: u64, limit: u64) -> Result<(), RowReadError> {
+        self.release_up_to(id, limit, true)
     }
 
     /// Dequeues the next waiting device.
-    fn next_waiting(&mut self, id: u64, is_only_present: bool) -> ReadResult<Option<ClientId>> {
+    fn next_waiting(&mut self, id: u64, online_only: bool) -> ReadResult<Option<ClientId>> {
         let Some(waiting) = self.tracker.waiting.get_mut(&id) else {
             return Ok(None);
         };
 
         while let Some((is_absent, hash, device)) = waiting.pop_first() {
-            if !is_only_present {
+            if !online_only {
                 return Ok(Some(device));
             }
 
@@ -199,7 +201,7 @@ impl Batch<'_> {
         Ok(None)
     }
 
-    fn release_some(&mut self, id: u64, limit: u64, is_only_present: bool) -> ReadResult {
+    fn release_up_to(&mut self, id: u64, limit: u64, online_only: bool) -> ReadResult {
         let rollout = self
             .context
             .rollouts
@@ -215,7 +217,7 @@ impl Batch<'_> {
                 .progress
                 .get(&id)
                 .is_some_and(|entry| entry.counts.released() < limit)
-            && let Some(device) = self.next_waiting(id, is_only_present)?
+            && let Some(device) = self.next_waiting(id, online_only)?
         {
             let mut execution = self
                 .get(&Key::for_rollout(id, device))?
@@ -232,7 +234,7 @@ impl Batch<'_> {
             match self.capture_undo(&rollout.definition.action, &execution.key.device)? {
                 Err(reason) => self.end_with(&mut execution, Status::Skipped, reason),
                 Ok(undo) => {
-                    execution.before = undo;
+                    execution.baseline = undo;
                     self.queue(&mut execution);
                     self.advance(&mut execution)?;
                 },
@@ -242,7 +244,7 @@ impl Batch<'_> {
     }
 
     pub(super) fn reconcile_device(&mut self, device: &ClientId, activity: Activity) -> ReadResult {
-        let mut executions: Vec<_> = self.tracker.open_of(device).collect();
+        let mut executions: Vec<_> = self.tracker.open_executions(device).collect();
         executions.sort_by_key(|entry| entry.queued_at);
         let mut keys: Vec<_> = executions.iter().map(|entry| entry.key.clone()).collect();
 
@@ -467,7 +469,12 @@ impl Batch<'_> {
         if execution.status == Status::Queued {
             let is_earlier =
                 |entry: &Execution| entry.is_command() && entry.queued_at < execution.queued_at;
-            if command.is_serial && self.tracker.open_of(&execution.key.device).any(is_earlier) {
+            if command.is_serial
+                && self
+                    .tracker
+                    .open_executions(&execution.key.device)
+                    .any(is_earlier)
+            {
                 return;
             }
             self.set_status(execution, Status::Sent);

@@ -96,12 +96,14 @@ pub struct Update {
     pub namespace: Option<Name>,
     pub job: Name,
     /// The attempt number.
-    pub number: Option<u64>,
+    #[serde(rename = "number")]
+    pub attempt: Option<u64>,
     pub expected_version: Option<u64>,
     pub status: Status,
     /// Replaces the previous details.
     pub details: Option<Details>,
-    pub step: StepTimer,
+    #[serde(rename = "step")]
+    pub step_timer: StepTimer,
 }
 
 /// A device's response to a command.

@@ -138,9 +138,9 @@ impl Batch<'_> {
                 details,
             } => {
                 let mut execution = self.find(device, source)?;
-                if execution.request != Some(id) {
+                if execution.last_request != Some(id) {
                     check_version(&execution, expected_version)?;
-                    execution.request = Some(id);
+                    execution.last_request = Some(id);
                     self.cancel(&mut execution, force, details)?;
                 }
                 Some(execution)
@@ -181,24 +181,24 @@ impl Batch<'_> {
         device: &ClientId,
         namespace: Option<&Name>,
         job: &Name,
-        number: Option<u64>,
+        attempt: Option<u64>,
     ) -> ServeResult {
         let rollout = self.context.rollouts.named(job).ok_or_else(not_found)?;
         let execution = self.find(device, Source::Rollout(rollout.id()))?;
         let is_match = execution.is_job_in(namespace)
             && execution.status != Status::Waiting
-            && number.is_none_or(|number| number == execution.number);
+            && attempt.is_none_or(|attempt| attempt == execution.attempt);
         is_match.then_some(execution).ok_or_else(not_found)
     }
 
     fn update(&mut self, device: &ClientId, id: RequestId, mut update: Update) -> ServeResult {
         let mut execution = self.job(device, update.namespace.as_ref(), &update.job, None)?;
-        if execution.request == Some(id) {
+        if execution.last_request == Some(id) {
             return Ok(execution);
         }
         if update
-            .number
-            .is_some_and(|number| number != execution.number)
+            .attempt
+            .is_some_and(|number| number != execution.attempt)
         {
             return Err(not_found());
         }
@@ -211,7 +211,7 @@ impl Batch<'_> {
             check_version(&execution, update.expected_version)?;
         }
 
-        execution.request = Some(id);
+        execution.last_request = Some(id);
         execution.end_forwarding();
         if update.status == Status::Succeeded && self.lacks_certificate(&execution)? {
             execution.reason =
@@ -220,7 +220,12 @@ impl Batch<'_> {
         }
         self.check_reported_version(&mut execution, &mut update)?;
 
-        self.report(&mut execution, update.status, update.details, update.step);
+        self.report(
+            &mut execution,
+            update.status,
+            update.details,
+            update.step_timer,
+        );
         if execution.is_confirming() {
             self.advance(&mut execution)?;
         }
@@ -231,11 +236,13 @@ impl Batch<'_> {
         let action = self
             .rollout(&execution.key)
             .map(|rollout| &rollout.definition.action);
-        let (Some(Action::RenewCertificate), Some(before)) = (action, &execution.before) else {
+        let (Some(Action::RenewCertificate), Some(old_certificates)) =
+            (action, &execution.baseline)
+        else {
             return Ok(false);
         };
         let current = self.context.store.certificates(&execution.key.device)?;
-        Ok(current.iter().all(|id| before.contains(id)))
+        Ok(current.iter().all(|id| old_certificates.contains(id)))
     }
 
     /// Applies a device's status report.
@@ -244,13 +251,13 @@ impl Batch<'_> {
         execution: &mut Execution,
         status: Status,
         details: Option<Details>,
-        step: StepTimer,
+        step_timer: StepTimer,
     ) {
         // The device has come to the cloud, so its site must drop the job.
         execution.end_forwarding();
 
         let deadline = self.start(execution);
-        execution.deadline = match step {
+        execution.deadline = match step_timer {
             StepTimer::Keep => execution.deadline,
             StepTimer::Clear => deadline,
             StepTimer::Set(span) => deadline.into_iter().chain([self.context.now + span]).min(),
@@ -270,13 +277,13 @@ impl Batch<'_> {
     }
 
     fn respond(&mut self, device: &ClientId, id: RequestId, response: Response) -> ServeResult {
-        let (source, number) = commands::source_of(&response.id);
+        let (source, attempt) = commands::parse_execution_id(&response.id);
         let mut execution = self.find(device, source)?;
-        if execution.request == Some(id) {
+        if execution.last_request == Some(id) {
             return Ok(execution);
         }
 
-        if !execution.is_command() || execution.number != number {
+        if !execution.is_command() || execution.attempt != attempt {
             return Err(not_found());
         }
         // As in AWS, a late final response overrides the timeout.
@@ -286,7 +293,7 @@ impl Batch<'_> {
             check_open(&execution, Code::InvalidStateTransition)?;
         }
 
-        execution.request = Some(id);
+        execution.last_request = Some(id);
         execution.code = response.code;
         execution.reason = response.reason;
         execution.result = response.result.or(execution.result);
@@ -323,7 +330,7 @@ impl Batch<'_> {
 
         if self
             .tracker
-            .open_of(device)
+            .open_executions(device)
             .filter(|open_execution| open_execution.is_command())
             .count()
             >= COMMANDS_MAX

@@ -32,7 +32,8 @@ pub struct SiteCommand {
     /// The ID of the execution at the site.
     id: Name,
     /// The status that the site reported last.
-    confirmed: Option<Status>,
+    #[serde(rename = "confirmed")]
+    confirmed_status: Option<Status>,
     /// Absent once the site must not start the command: it is confirmed, canceled or expired.
     invocation: Option<Box<Invocation>>,
     is_canceled: bool,
@@ -60,7 +61,7 @@ impl SiteCommand {
         let millis = execution.queued_at.millis();
         let is_canceled = execution.details.contains_key(CANCEL);
         let invocation = execution.invocation().filter(|invocation| {
-            !(execution.is_confirmed() || is_canceled || invocation.expires.is_zero())
+            !(execution.is_confirmed() || is_canceled || invocation.start_timeout.is_zero())
         });
         let is_desired_state = execution.details.contains_key(DESIRED_STATE);
 
@@ -68,7 +69,7 @@ impl SiteCommand {
             key: execution.key.clone(),
             queued_at: execution.queued_at,
             id: Name::parse(&format!("{CLOUD_ID_PREFIX}{id:.40}-{millis:x}")).ok()?,
-            confirmed: execution.is_confirmed().then_some(execution.status),
+            confirmed_status: execution.is_confirmed().then_some(execution.status),
             invocation: invocation.cloned().map(Box::new),
             is_canceled,
             age: is_desired_state.then(|| now.since(execution.queued_at)),
@@ -119,7 +120,7 @@ impl SiteCommand {
 
     /// The request that cancels the site's execution. The cloud has to repeat its decision if the status has changed since.
     pub fn cancellation(&self, local: &Execution) -> Option<Request> {
-        let confirmed_status = self.confirmed.unwrap_or(Status::Queued);
+        let confirmed_status = self.confirmed_status.unwrap_or(Status::Queued);
         (self.is_canceled && local.status == confirmed_status).then(|| Request::Cancel {
             source: local.key.source.clone(),
             force: true,
@@ -129,7 +130,7 @@ impl SiteCommand {
     }
 
     /// The name of a command that is about to set desired state.
-    pub fn new_state(&self) -> Option<&Name> {
+    pub fn desired_state_command(&self) -> Option<&Name> {
         let invocation = self.invocation.as_ref().filter(|_| self.age.is_some())?;
         Some(&invocation.command.name)
     }
@@ -138,7 +139,7 @@ impl SiteCommand {
     ///
     /// `requested_at` is when the site asked for the command. Ages are compared, because the two
     /// clocks may differ.
-    pub fn superseded(
+    pub fn superseded_report(
         &self,
         same_name: &[Execution],
         requested_at: Timestamp,
@@ -151,7 +152,8 @@ impl SiteCommand {
         };
         let has_started = same_name.iter().any(|execution| execution.name == self.id);
         let reason = "a user of the site sent the same command later";
-        (!has_started && same_name.iter().any(is_later)).then(|| self.end(Status::Skipped, reason))
+        (!has_started && same_name.iter().any(is_later))
+            .then(|| self.final_report(Status::Skipped, reason))
     }
 
     /// The report about the outcome of [`Self::request`], unless the cloud knows it.
@@ -160,19 +162,21 @@ impl SiteCommand {
             Ok(local) => local,
             Err(rejection) if self.invocation.is_some() => {
                 let reason = format!("the site rejected it: {}", rejection.message);
-                return Some(self.end(Status::Rejected, &reason));
+                return Some(self.final_report(Status::Rejected, &reason));
             },
-            Err(_) if self.confirmed.is_some() => {
+            Err(_) if self.confirmed_status.is_some() => {
                 let reason = "the site has lost the command, so its result is unknown";
-                return Some(self.end(Status::Failed, reason));
+                return Some(self.final_report(Status::Failed, reason));
             },
             Err(_) if self.is_canceled => {
-                return Some(self.end(Status::Canceled, "the site did not receive it"));
+                return Some(self.final_report(Status::Canceled, "the site did not receive it"));
             },
-            Err(_) => return Some(self.end(Status::Expired, "it reached the site too late")),
+            Err(_) => {
+                return Some(self.final_report(Status::Expired, "it reached the site too late"));
+            },
         };
 
-        (self.confirmed != Some(local.status)).then(|| SiteReport {
+        (self.confirmed_status != Some(local.status)).then(|| SiteReport {
             key: self.key.clone(),
             queued_at: self.queued_at,
             status: local.status,
@@ -184,7 +188,7 @@ impl SiteCommand {
         })
     }
 
-    fn end(&self, status: Status, reason: &str) -> SiteReport {
+    fn final_report(&self, status: Status, reason: &str) -> SiteReport {
         SiteReport {
             key: self.key.clone(),
             queued_at: self.queued_at,

@@ -38,18 +38,23 @@ pub struct SiteJob {
     /// The name of the rollout at the site.
     pub mirror: Name,
     /// Explains why the site must not start the job yet.
-    pub obstacle: Option<String>,
+    #[serde(rename = "obstacle")]
+    pub blocker: Option<String>,
     queued_at: Timestamp,
-    number: u64,
+    #[serde(rename = "number")]
+    attempt: u64,
     retries: (u8, u8),
     /// The status and the reason that the site reported last.
-    confirmed: Option<Status>,
+    #[serde(rename = "confirmed")]
+    confirmed_status: Option<Status>,
     reason: Option<String>,
     is_canceled: bool,
     /// Time left for the device to start.
-    expires: Option<Duration>,
+    #[serde(rename = "expires")]
+    start_timeout: Option<Duration>,
     /// The version that the cloud expects the device to run.
-    before: Option<String>,
+    #[serde(rename = "before")]
+    baseline: Option<String>,
 }
 
 impl SiteJob {
@@ -64,17 +69,17 @@ impl SiteJob {
         Self {
             key: execution.key.clone(),
             mirror: rollout.mirror_name(),
-            obstacle: blocker.map(|blocker| format!("waiting for {blocker}")),
+            blocker: blocker.map(|blocker| format!("waiting for {blocker}")),
             queued_at: execution.queued_at,
-            number: execution.number,
+            attempt: execution.attempt,
             retries: execution.retries,
-            confirmed: execution.is_confirmed().then_some(execution.status),
+            confirmed_status: execution.is_confirmed().then_some(execution.status),
             reason: execution.reason.clone(),
             is_canceled: execution.details.contains_key(CANCEL),
-            expires: execution
+            start_timeout: execution
                 .deadline
                 .map(|deadline| deadline.since(now).saturating_sub(extension)),
-            before: execution.before.clone(),
+            baseline: execution.baseline.clone(),
         }
     }
 
@@ -85,15 +90,15 @@ impl SiteJob {
 
     /// An open execution continues as the repeated attempt, because the device may be installing.
     fn is_same_attempt(&self, local: &Execution) -> bool {
-        local.number == self.number
+        local.attempt == self.attempt
             && (local.status.is_open()
-                || self.confirmed.is_some()
+                || self.confirmed_status.is_some()
                 || local.result == Some(self.attempt_marker()))
     }
 
     /// Whether the site starts the job, if it has no execution for it.
     pub fn may_start(&self) -> bool {
-        self.obstacle.is_none() && self.report_without_execution().is_open()
+        self.blocker.is_none() && self.report_without_execution().is_open()
     }
 
     /// Reports the site's execution or its absence, unless the cloud knows this state.
@@ -114,29 +119,30 @@ impl SiteJob {
             },
         };
 
-        (self.confirmed != Some(report.status) || self.reason != report.reason).then_some(report)
+        (self.confirmed_status != Some(report.status) || self.reason != report.reason)
+            .then_some(report)
     }
 
     fn report_without_execution(&self) -> SiteReport {
-        if self.confirmed == Some(Status::InProgress) {
+        if self.confirmed_status == Some(Status::InProgress) {
             self.report_status(
                 Status::Failed,
                 Some("the site has lost the job, so its result is unknown"),
             )
         } else if self.is_canceled {
             self.report_status(Status::Canceled, None)
-        } else if self.expires == Some(Duration::ZERO) {
+        } else if self.start_timeout == Some(Duration::ZERO) {
             self.report_status(
                 Status::Expired,
                 Some("the job or its file reached the site too late"),
             )
         } else {
-            self.report_status(Status::Queued, self.obstacle.as_deref())
+            self.report_status(Status::Queued, self.blocker.as_deref())
         }
     }
 
     /// Rejects the job for a site that cannot run it. A skip would let the rollout succeed without this site.
-    pub fn unsupported(&self, site: &str) -> SiteReport {
+    pub fn unsupported_report(&self, site: &str) -> SiteReport {
         let reason = format!(
             "the site `{site}` cannot receive firmware: upgrade all its nodes to release 0.4, or start the rollout at the site"
         );
@@ -251,7 +257,7 @@ impl Batch<'_> {
         {
             if execution.is_fetched() {
                 // The previous site cancels its attempt, and the device may return there.
-                execution.number += 1;
+                execution.attempt += 1;
                 execution.deadline = rollout
                     .definition
                     .expires
@@ -273,7 +279,7 @@ impl Batch<'_> {
         device: &ClientId,
         site: &str,
     ) -> ReadResult<Vec<Execution>> {
-        let executions = self.tracker.open_of(device);
+        let executions = self.tracker.open_executions(device);
         let mut jobs: Vec<_> = executions
             .filter(|job| !job.is_command() && job.site() == Some(site))
             .cloned()
@@ -298,7 +304,7 @@ impl Batch<'_> {
 
         if let Some(mut local) = stored.take_if(|local| job.is_same_attempt(local)) {
             // The cloud has to repeat its decision if the device has started meanwhile.
-            if job.is_canceled && local.status == job.confirmed.unwrap_or(Status::Queued) {
+            if job.is_canceled && local.status == job.confirmed_status.unwrap_or(Status::Queued) {
                 self.withdraw(&mut local, Status::Canceled, None)?;
             }
             return Ok(Some(local));
@@ -312,15 +318,15 @@ impl Batch<'_> {
         }
 
         let mut local = Execution::for_rollout(mirror, device, self.context.now);
-        local.number = job.number;
+        local.attempt = job.attempt;
         local.retries = job.retries;
         local.result = Some(job.attempt_marker());
-        self.expect_version(&mut local, job.before.as_deref());
+        self.expect_version(&mut local, job.baseline.as_deref());
         self.insert(&local);
 
         if self.check_release(&mut local)? {
-            local.number = job.number.saturating_sub(1);
-            self.queue_for(&mut local, job.expires);
+            local.attempt = job.attempt.saturating_sub(1);
+            self.queue_with_timeout(&mut local, job.start_timeout);
             // Queueing has cleared the marker.
             local.result = Some(job.attempt_marker());
             self.set_status(&mut local, Status::Queued);

@@ -34,11 +34,11 @@ const DEFAULT_COMMAND_EXPIRY: Duration = Duration::from_hours(24);
 
 impl Catalog {
     pub fn rollout(&self, name: &Name) -> Option<Rollout> {
-        self.rollout_of(name, self.get(Kind::Rollout, name)?)
+        self.parse_rollout(name, self.get(Kind::Rollout, name)?)
     }
 
     /// Parses a stored or proposed rollout resource.
-    pub fn rollout_of(&self, name: &Name, resource: &Resource) -> Option<Rollout> {
+    pub fn parse_rollout(&self, name: &Name, resource: &Resource) -> Option<Rollout> {
         let mut fields = resource.fields();
         let status: Status = serde_json::from_str(&fields.remove(STATUS_FIELD)?.to_text()).ok()?;
         let mut definition = read(self, &Spec::new(&fields)).ok()?;
@@ -262,7 +262,7 @@ pub(crate) fn apply_control(
     now: Timestamp,
 ) -> Result<JsonObject, ChangeError> {
     let stored = catalog.get(kind, name);
-    let existing = stored.and_then(|stored| Some((stored, catalog.rollout_of(name, stored)?)));
+    let existing = stored.and_then(|stored| Some((stored, catalog.parse_rollout(name, stored)?)));
     let (stored, rollout) =
         existing.ok_or_else(|| ChangeError::NotFound(Kind::Rollout, name.clone()))?;
 

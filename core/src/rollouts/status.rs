@@ -121,7 +121,8 @@ pub enum RolloutOperation {
 /// A control command with an optional reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutControl {
-    pub order: RolloutOperation,
+    #[serde(rename = "order")]
+    pub operation: RolloutOperation,
     /// Human-readable reason.
     pub reason: Option<String>,
     /// Machine-readable reason (AWS `reasonCode`).
@@ -141,7 +142,7 @@ impl RolloutOperation {
 impl From<RolloutOperation> for RolloutControl {
     fn from(operation: RolloutOperation) -> Self {
         Self {
-            order: operation,
+            operation,
             reason: None,
             code: None,
         }
@@ -239,8 +240,8 @@ impl Status {
         now: Timestamp,
     ) -> Result<Self, String> {
         let mut next = self.clone();
-        next.state = self.state_after(definition, control.order, now)?;
-        match control.order {
+        next.state = self.state_after(definition, control.operation, now)?;
+        match control.operation {
             RolloutOperation::Advance => (next.stage, next.soaking_since) = (self.stage + 1, None),
             RolloutOperation::Soak => next.soaking_since = Some(now),
             RolloutOperation::Abort(cancel) => next.cancel = self.cancel.max(Some(cancel)),

@@ -252,9 +252,9 @@ impl Fixture {
         let invocation = Invocation {
             command,
             delivery,
-            expires: 10 * MINUTE,
+            start_timeout: 10 * MINUTE,
             timeout: Some(MINUTE),
-            by: String::new(),
+            sender: String::new(),
             annotations: String::new(),
         };
         self.request(Request::Invoke(name(id), Box::new(invocation)))
@@ -281,7 +281,7 @@ impl Fixture {
 
     fn first(&self) -> (Status, u64) {
         let first = self.rows.executions.values().next().unwrap();
-        (first.status, first.number)
+        (first.status, first.attempt)
     }
 }
 

@@ -31,9 +31,11 @@ const REPEAT_DELAY: Duration = Duration::from_secs(3);
 pub struct Progress {
     pub counts: Counts,
     /// The rollout revision that the shard has started to apply.
-    pub seen: u64,
+    #[serde(rename = "seen")]
+    pub started_revision: u64,
     /// The revision that is fully applied. 0 until the targets are determined.
-    pub settled: u64,
+    #[serde(rename = "settled")]
+    pub applied_revision: u64,
     /// The executions have been deleted.
     pub is_purged: bool,
 }
@@ -65,7 +67,7 @@ pub struct Tracker {
     pub(super) last_rollouts: Rollouts,
     /// The time of the last retention check of all rollouts.
     pub(super) swept_at: Option<Timestamp>,
-    /// The highest [`Progress::seen`].
+    /// The highest [`Progress::started_revision`].
     pub(super) revision: u64,
     /// Devices to reconcile because their rollout changed.
     pub(super) backlog: BTreeMap<u64, Vec<ClientId>>,
@@ -88,9 +90,9 @@ pub struct Tracker {
 impl Tracker {
     /// Creates a tracker from a shard's stored progress.
     pub fn new(progress: BTreeMap<u64, Progress>) -> Self {
-        let seen = progress.values().map(|progress| progress.seen);
+        let started_revisions = progress.values().map(|progress| progress.started_revision);
         Self {
-            revision: seen.max().unwrap_or_default(),
+            revision: started_revisions.max().unwrap_or_default(),
             progress,
             ..Self::default()
         }
@@ -150,7 +152,7 @@ impl Tracker {
         let is_toggled = |key: &Key| key.rollout().is_some_and(|id| toggled.contains(&id));
         let affected = self.open_executions.keys().filter(|key| is_toggled(key));
         let jobs = affected
-            .flat_map(|key| self.open_of(&key.device))
+            .flat_map(|key| self.open_executions(&key.device))
             .filter(|job| {
                 is_toggled(&job.key)
                     || (job.status == Status::Queued && matches!(job.task, Task::Job(_)))
@@ -207,7 +209,7 @@ impl Tracker {
                 }
             }
 
-            let missed = self.open_of(device).filter(|execution| {
+            let missed = self.open_executions(device).filter(|execution| {
                 execution.is_command()
                     || (activity == Activity::Reachable && execution.status == Status::Queued)
             });
@@ -220,7 +222,7 @@ impl Tracker {
         }
 
         let may_join = activity >= Activity::Record && self.has_continuous();
-        if may_join || self.open_of(device).next().is_some() {
+        if may_join || self.open_executions(device).next().is_some() {
             self.mark_due(device, activity);
         }
     }
@@ -228,10 +230,12 @@ impl Tracker {
     /// Resends the command with this execution ID, or without an ID the job notifications. Other
     /// commands may have arrived, and must not run twice.
     pub fn on_message_lost(&mut self, device: &ClientId, command: Option<&str>, now: Timestamp) {
-        let lost = self.open_of(device).filter(|execution| match command {
-            Some(id) => execution.is_command() && super::commands::id(execution) == id,
-            None => !execution.is_command() && execution.status == Status::Queued,
-        });
+        let lost = self
+            .open_executions(device)
+            .filter(|execution| match command {
+                Some(id) => execution.is_command() && super::commands::id(execution) == id,
+                None => !execution.is_command() && execution.status == Status::Queued,
+            });
         for key in lost
             .map(|execution| execution.key.clone())
             .collect::<Vec<_>>()
@@ -241,7 +245,7 @@ impl Tracker {
     }
 
     /// Reschedules the notifications that a backward step of the clock has postponed.
-    pub fn follow_clock(&mut self, now: Timestamp) {
+    pub fn clamp_reminders(&mut self, now: Timestamp) {
         let latest = now + REPEAT_DELAY;
         if self.last_reminder <= latest {
             return;
@@ -273,7 +277,10 @@ impl Tracker {
         self.timers.insert((at, key.clone()));
     }
 
-    pub(super) fn open_of(&self, device: &ClientId) -> impl Iterator<Item = &Execution> + use<'_> {
+    pub(super) fn open_executions(
+        &self,
+        device: &ClientId,
+    ) -> impl Iterator<Item = &Execution> + use<'_> {
         let device = device.clone();
         let executions = self
             .open_executions
@@ -284,7 +291,7 @@ impl Tracker {
 
     /// The open jobs of a device: those in progress first, then by age.
     pub(super) fn pending(&self, device: &ClientId, namespace: Option<&Name>) -> Vec<&Execution> {
-        let jobs = self.open_of(device);
+        let jobs = self.open_executions(device);
         let jobs = jobs.filter(|job| job.is_job_in(namespace) && !self.is_held(job));
         let mut jobs: Vec<_> = jobs.collect();
         jobs.sort_by_key(|job| (job.status != Status::InProgress, job.queued_at));
@@ -292,7 +299,7 @@ impl Tracker {
     }
 
     /// The devices whose execution of a rollout has not finished.
-    pub(super) fn unfinished(&self, rollout: u64) -> Vec<ClientId> {
+    pub(super) fn unfinished_devices(&self, rollout: u64) -> Vec<ClientId> {
         let waiting_devices = self.waiting.get(&rollout).into_iter().flatten();
         let open_keys = self
             .open_executions
@@ -365,7 +372,7 @@ mod tests {
         let mut tracker = Tracker::default();
         tracker.schedule_notification(&key, now + Duration::from_hours(1));
 
-        tracker.follow_clock(now);
+        tracker.clamp_reminders(now);
 
         assert_eq!(tracker.idle_for(now), Some(REPEAT_DELAY));
         assert_eq!(tracker.reminders[&key], now + REPEAT_DELAY);

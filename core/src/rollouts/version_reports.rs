@@ -22,7 +22,7 @@ pub(super) fn registration_shadow() -> ShadowKind {
 impl Execution {
     /// Counts the attempts, without the retries since the last release.
     pub(super) fn installations(&self) -> u64 {
-        self.number
+        self.attempt
             .saturating_sub(u64::from(self.retries.0) + u64::from(self.retries.1))
     }
 }
@@ -85,7 +85,7 @@ impl Batch<'_> {
                 && let Some(mut update) = self.get(&older_key)?
                 && matches!(update.status, Status::InProgress | Status::Succeeded)
             {
-                update.before = None;
+                update.baseline = None;
                 self.rewrite(&update);
             }
         }
@@ -96,7 +96,7 @@ impl Batch<'_> {
     pub(super) fn restore_baseline(&mut self, execution: &mut Execution) -> ReadResult {
         let key = &execution.key;
         let is_reported = execution.status == Status::Succeeded
-            && execution.before.is_none()
+            && execution.baseline.is_none()
             // After a repeat, the version in the registry may be a copy from the job.
             && execution.installations() == 1
             && self.is_installed(execution)?
@@ -112,7 +112,7 @@ impl Batch<'_> {
             }
         }
 
-        execution.before = Some(String::new());
+        execution.baseline = Some(String::new());
         self.rewrite(execution);
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Batch<'_> {
         execution.code = Some("VERSION_NOT_KEPT".to_owned());
         execution.reason = Some(format!(
             "the device returned to a lower version after {} attempts: check its bootloader, then create another rollout",
-            execution.number
+            execution.attempt
         ));
         self.set_status(execution, Status::Failed);
         Ok(())
@@ -142,7 +142,7 @@ impl Batch<'_> {
     fn has_lost_update(&self, execution: &Execution) -> ReadResult<bool> {
         let key = &execution.key;
         // Without a baseline, the update was reverted, or the registry may never have had its version.
-        let is_recorded = execution.status == Status::Succeeded && execution.before.is_some();
+        let is_recorded = execution.status == Status::Succeeded && execution.baseline.is_some();
         let firmware = self.firmware(key).filter(|_| is_recorded);
         let Some(installed) = firmware.and_then(|firmware| firmware.version.as_deref()) else {
             return Ok(false);
@@ -155,7 +155,7 @@ impl Batch<'_> {
                 return version_order::is_downgrade(running, installed);
             }
             !running.is_empty()
-                && execution.before.as_deref() == Some(*running)
+                && execution.baseline.as_deref() == Some(*running)
                 && !version_order::is_same(running, installed)
         }) else {
             return Ok(false);
@@ -163,7 +163,9 @@ impl Batch<'_> {
 
         // The user has chosen the lower version.
         for other in self.context.rollouts.iter() {
-            if self.is_newer(Some(other), key) && self.update_to(running, other, key)?.is_some() {
+            if self.is_newer(Some(other), key)
+                && self.find_update_to_version(running, other, key)?.is_some()
+            {
                 return Ok(false);
             }
         }

@@ -95,7 +95,7 @@ impl Batch<'_> {
             self.tracker
                 .mark_due(&execution.key.device, super::tracker::Activity::Shadow);
         } else {
-            execution.before.take_if(|_| is_stored);
+            execution.baseline.take_if(|_| is_stored);
             if execution.status.is_open() {
                 self.mark_obsolete(execution)?;
             }
@@ -105,7 +105,7 @@ impl Batch<'_> {
     }
 
     /// The shadow that carries the change of an execution to its device.
-    pub(super) fn shadow_of(&self, execution: &Execution) -> Option<ShadowKind> {
+    pub(super) fn target_shadow(&self, execution: &Execution) -> Option<ShadowKind> {
         match &self.rollout(&execution.key)?.definition.action {
             Action::Shadow(kind, _) => Some(kind.clone()),
             Action::Configuration(..) => {
@@ -128,7 +128,7 @@ impl Batch<'_> {
         if self.stop_delivery(execution, record)?
             && let Some(status) = execution.end_withdrawal()
         {
-            execution.before = None;
+            execution.baseline = None;
             self.set_status(execution, status);
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Batch<'_> {
     ) -> ReadResult<bool> {
         let store = self.context.store;
         let now = self.context.now;
-        let shadow = self.shadow_of(execution);
+        let shadow = self.target_shadow(execution);
         let awaits_site = !record.is_local()
             && store.is_unsynced(&execution.key.device, record, shadow.as_ref())?;
         if awaits_site && !execution.is_restored {
@@ -202,7 +202,8 @@ impl Batch<'_> {
         let action = self
             .rollout(&execution.key)
             .map(|rollout| &rollout.definition.action);
-        let (Some(Action::Shadow(kind, patch)), Some(before)) = (action, &execution.before) else {
+        let (Some(Action::Shadow(kind, patch)), Some(before)) = (action, &execution.baseline)
+        else {
             return Ok(None);
         };
 

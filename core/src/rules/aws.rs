@@ -92,7 +92,8 @@ fn has_unnamed_object(rule: &Value) -> bool {
 /// Whether a rule selects parts of the payload. The SQL versions of AWS differ for nested objects and arrays.
 pub fn depends_on_sql_version(rule: &Rule) -> bool {
     let selects_part = |item: &Expression| {
-        !matches!(item, Expression::Row) && WantedFields::of_all([item]) != WantedFields::NONE
+        !matches!(item, Expression::Row)
+            && WantedFields::from_expressions([item]) != WantedFields::NONE
     };
     match &rule.select.projection {
         Projection::Value(item) => selects_part(item),

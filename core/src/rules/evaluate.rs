@@ -203,7 +203,7 @@ impl<'a> Input<'a> {
         let (value, source) = self.taint.isolate(|| self.evaluate(expression, row));
         self.taint.read(source);
         if source == Source::Fixed {
-            self.taint.fix(name, value.as_ref()?, &self.budget);
+            self.taint.mark_fixed(name, value.as_ref()?, &self.budget);
         }
         value
     }
@@ -230,7 +230,7 @@ impl<'a> Input<'a> {
         Some(())
     }
 
-    fn current<'r>(&'r self, row: Row<'r, 'a>) -> Option<&'r Value<'a>> {
+    fn current_row<'r>(&'r self, row: Row<'r, 'a>) -> Option<&'r Value<'a>> {
         self.taint.read_payload();
         row.or_else(|| self.payload.get()).or_else(|| {
             let payload = &self.message.payload;
@@ -244,7 +244,7 @@ impl<'a> Input<'a> {
     fn field(&self, object: &'a Expression, name: &str, row: Row<'_, 'a>) -> Option<Value<'a>> {
         let (value, source) = self.taint.isolate(|| {
             let object = if matches!(object, Expression::Row) {
-                self.current(row)?
+                self.current_row(row)?
             } else {
                 &self.evaluate(object, row)?
             };
@@ -267,7 +267,7 @@ impl<'a> Input<'a> {
             Expression::Bool(flag) => Value::Bool(*flag),
             Expression::Number(number) => Value::Number(Number(number.0.as_ref().into())),
             Expression::Text(text) => text.as_str().into(),
-            Expression::Row => self.current(row)?.clone(),
+            Expression::Row => self.current_row(row)?.clone(),
             Expression::Payload => {
                 self.taint.read_payload();
                 row.cloned().unwrap_or(Value::Bytes(payload))

@@ -154,8 +154,8 @@ impl Rule {
         let topics = actions.iter().filter_map(|action| action.topic.as_ref());
 
         Ok(Self {
-            wanted_fields: WantedFields::of_select(&select)
-                | WantedFields::of_all(topics.flat_map(|topic| &topic.0)),
+            wanted_fields: WantedFields::from_select(&select)
+                | WantedFields::from_expressions(topics.flat_map(|topic| &topic.0)),
             select,
             filter,
             actions,
@@ -203,7 +203,7 @@ impl Rule {
                 || topics.any(|topic| match topic.0.as_slice() {
                     [Expression::Text(root), device, ..] => {
                         DEVICE_ROOTS.contains(&root.as_str())
-                            && WantedFields::of_all([device]) != WantedFields::NONE
+                            && WantedFields::from_expressions([device]) != WantedFields::NONE
                     },
                     _ => false,
                 }))

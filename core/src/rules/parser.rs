@@ -226,7 +226,7 @@ impl<'a> Parser<'a> {
                 self.expect("IN")?;
             }
             let right = if matches!(operator, Operator::In(_)) && self.eat("(") {
-                self.candidates()?
+                self.in_list()?
             } else {
                 self.expression(precedence + 1)?
             };
@@ -250,7 +250,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses what follows `IN (`: a list, a nested query, or an array in parentheses.
-    fn candidates(&mut self) -> Parsed<Expression> {
+    fn in_list(&mut self) -> Parsed<Expression> {
         let depth = self.depth;
         self.descend()?;
 
@@ -436,7 +436,7 @@ impl<'a> Parser<'a> {
         }
         self.needs_0_4 = true;
         self.reads_shadow_from_payload |=
-            WantedFields::of_all(arguments.first()) != WantedFields::NONE;
+            WantedFields::from_expressions(arguments.first()) != WantedFields::NONE;
         Ok(Expression::Shadow(arguments))
     }
 

@@ -19,7 +19,7 @@ use super::{
 const NANOS_PER_UNIT_MAX: u64 = if cfg!(debug_assertions) { 150 } else { 10 };
 const ALLOWANCE: usize = 4 << 20;
 
-fn seeded() -> ProptestConfig {
+fn seeded_config() -> ProptestConfig {
     let mut config = ProptestConfig::default();
     if matches!(config.rng_seed, RngSeed::Random) {
         config.rng_seed = RngSeed::Fixed(1);
@@ -95,7 +95,7 @@ fn patterns() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_config())]
 
     #[test]
     fn the_charges_bound_cpu_time_and_memory(expression in costly_expressions()) {

@@ -61,7 +61,7 @@ impl Taint {
             && text_of(value).is_some_and(|text| self.inherited.contains(name, text))
     }
 
-    pub(super) fn fix(&self, name: &str, value: &Value<'_>, budget: &Budget<'_>) {
+    pub(super) fn mark_fixed(&self, name: &str, value: &Value<'_>, budget: &Budget<'_>) {
         let mut fixed = self.fixed.borrow_mut();
         if let Some(text) = text_of(value)
             && budget.charge(8 * (fixed.bytes() + name.len())).is_some()

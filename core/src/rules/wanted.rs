@@ -22,17 +22,21 @@ impl WantedFields {
         self.0 & Self::named(name).0 != 0
     }
 
-    pub(super) fn of_select(select: &Select) -> Self {
-        Self::of_all(&select.condition)
+    pub(super) fn from_select(select: &Select) -> Self {
+        Self::from_expressions(&select.condition)
             | match &select.projection {
                 // `SELECT *` passes the bytes on without parsing them.
                 Projection::Value(Expression::Row) => Self::NONE,
                 Projection::Value(expression) => Self::of(expression),
-                Projection::Items(items) => Self::of_all(items.iter().map(|(_, item)| item)),
+                Projection::Items(items) => {
+                    Self::from_expressions(items.iter().map(|(_, item)| item))
+                },
             }
     }
 
-    pub(super) fn of_all<'a>(expressions: impl IntoIterator<Item = &'a Expression>) -> Self {
+    pub(super) fn from_expressions<'a>(
+        expressions: impl IntoIterator<Item = &'a Expression>,
+    ) -> Self {
         let sets = expressions.into_iter().map(Self::of);
         sets.fold(Self::NONE, Self::bitor)
     }
@@ -51,17 +55,19 @@ impl WantedFields {
             },
             // A nested query reads the items of its source, not the payload.
             Expression::Field(source, _) | Expression::Query(_, source) => Self::of(source),
-            Expression::LookupKey(key) => Self::of_all([&**key]),
+            Expression::LookupKey(key) => Self::from_expressions([&**key]),
             Expression::Array(items)
             | Expression::Shadow(items)
-            | Expression::Call(_, items, _) => Self::of_all(items),
-            Expression::Object(fields) => Self::of_all(fields.iter().map(|(_, value)| value)),
+            | Expression::Call(_, items, _) => Self::from_expressions(items),
+            Expression::Object(fields) => {
+                Self::from_expressions(fields.iter().map(|(_, value)| value))
+            },
             Expression::Chain(first, rest) => {
-                Self::of(first) | Self::of_all(rest.iter().map(|(_, operand)| operand))
+                Self::of(first) | Self::from_expressions(rest.iter().map(|(_, operand)| operand))
             },
             Expression::Case(subject, branches, else_branch) => {
                 let branches = branches.iter().flat_map(|(value, result)| [value, result]);
-                Self::of(subject) | Self::of_all(branches) | Self::of(else_branch)
+                Self::of(subject) | Self::from_expressions(branches) | Self::of(else_branch)
             },
         }
     }

@@ -236,7 +236,7 @@ impl Shadow {
             section.tree.collect_timestamps(&mut timestamps);
             StoredSection {
                 state: section.json.as_ref().to_owned(),
-                stamps: timestamps,
+                timestamps,
             }
         };
 
@@ -300,7 +300,8 @@ pub struct StoredSection {
     /// The values, as JSON with sorted keys.
     pub state: String,
     /// Timestamp of each scalar in seconds, in order of appearance in `state`.
-    pub stamps: Vec<u64>,
+    #[serde(rename = "stamps")]
+    pub timestamps: Vec<u64>,
 }
 
 impl StoredSection {
@@ -318,7 +319,7 @@ impl StoredSection {
             return Err(StoredShadowError::NotAnObject);
         };
 
-        let mut timestamps = self.stamps.iter().copied();
+        let mut timestamps = self.timestamps.iter().copied();
         let tree = Object::restore(&fields, &mut timestamps)?;
         if timestamps.next().is_some() {
             return Err(StoredShadowError::Stamps);

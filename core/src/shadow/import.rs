@@ -20,7 +20,7 @@ pub fn read_imported(
 ///
 /// The optional field `replaces` is the version that `current` must have, or 0 if it must not exist. Without that field, the
 /// response must have a higher version. The stored version always increases, because devices ignore older ones.
-pub(super) fn imported(
+pub(super) fn apply_import(
     current: &Shadow,
     payload: &[u8],
     now: Timestamp,
@@ -74,7 +74,7 @@ fn replacement(
             copy_timestamps(
                 &values,
                 field(field(Some(root), "metadata"), name),
-                &mut section.stamps.iter_mut(),
+                &mut section.timestamps.iter_mut(),
             );
         }
     }
@@ -136,7 +136,7 @@ mod tests {
             "metadata": {"reported": {"level": {"timestamp": 5}, "ports": [{"timestamp": 6}]}},
             "version": version,
         });
-        imported(
+        apply_import(
             current,
             document.to_string().as_bytes(),
             Timestamp::from_millis(9_000),
@@ -155,7 +155,7 @@ mod tests {
                 .unwrap()
                 .reported
                 .unwrap()
-                .stamps,
+                .timestamps,
             [5, 6, 9]
         );
         assert_eq!(import(&shadow, 41, 1), Ok(None));
@@ -168,7 +168,7 @@ mod tests {
         let shadow = import(&Shadow::default(), 41, 1).unwrap().unwrap();
         let replace = |version: u64| {
             let document = serde_json::json!({"state": {"desired": {"a": 1}}, "version": 2, "replaces": version});
-            imported(
+            apply_import(
                 &shadow,
                 document.to_string().as_bytes(),
                 Timestamp::default(),

@@ -58,11 +58,11 @@ fn check(
 
 /// Returns the patched section. Values in the patch get the timestamp `timestamp`, in seconds.
 pub fn merge(section: Option<&Object>, patch: Patch<'_>, timestamp: u64) -> Object {
-    merge_members(section, patch.0, timestamp)
+    merge_fields(section, patch.0, timestamp)
 }
 
 /// Merges two sorted field lists.
-fn merge_members(object: Option<&Object>, patch: &JsonObject, timestamp: u64) -> Object {
+fn merge_fields(object: Option<&Object>, patch: &JsonObject, timestamp: u64) -> Object {
     let mut existing = object.map(Object::iter).into_iter().flatten().peekable();
     let mut fields: Vec<Member> = Vec::with_capacity(patch.len());
 
@@ -85,7 +85,7 @@ fn merge_members(object: Option<&Object>, patch: &JsonObject, timestamp: u64) ->
 fn merge_value(old: Option<&Node>, value: &Json, timestamp: u64) -> Option<Node> {
     match (old, value) {
         (Some(Node::Object(object)), Json::Object(patch)) => {
-            Some(Node::Object(merge_members(Some(object), patch, timestamp)))
+            Some(Node::Object(merge_fields(Some(object), patch, timestamp)))
         },
         (_, value) => build_node(value, timestamp),
     }
@@ -104,7 +104,7 @@ fn build_node(value: &Json, timestamp: u64) -> Option<Node> {
                 .collect(),
         ),
         Json::Object(patch) => {
-            let object = merge_members(None, patch, timestamp);
+            let object = merge_fields(None, patch, timestamp);
             if object.is_empty() && !patch.is_empty() {
                 return None;
             }

@@ -243,7 +243,12 @@ impl RequestContext<'_> {
 
     /// Idempotent, so a retry needs no special case.
     fn import(self) -> Outcome {
-        match super::import::imported(self.current, &self.request.payload, self.now, self.limits) {
+        match super::import::apply_import(
+            self.current,
+            &self.request.payload,
+            self.now,
+            self.limits,
+        ) {
             Ok(Some(next)) => {
                 let mut outcome = replace_shadow(
                     self.device,

@@ -100,8 +100,8 @@ fn target_parser(spec: &Spec<'_>) -> Result<TargetParser, InvalidField> {
 
 pub(crate) fn read(spec: &Spec<'_>) -> Result<Sink, InvalidField> {
     let parser = target_parser(spec)?;
-    let with_defaults = SINK.complete(spec)?;
-    let spec = &spec.with(&with_defaults);
+    let with_defaults = SINK.with_defaults(spec)?;
+    let spec = &spec.with_fields(&with_defaults);
 
     let (target, has_tls) = parser(spec)?;
     Ok(Sink {
@@ -182,10 +182,12 @@ fn topics(spec: &Spec<'_>, target: &Target) -> Result<Vec<Filter>, InvalidField>
 
 fn spool(spec: &Spec<'_>) -> Result<SpoolLimits, InvalidField> {
     let empty = JsonObject::default();
-    let spool = spec.object("spool")?.unwrap_or_else(|| spec.with(&empty));
+    let spool = spec
+        .object("spool")?
+        .unwrap_or_else(|| spec.with_fields(&empty));
     spool.deny_unknown_fields(&SPOOL.names())?;
-    let with_defaults = SPOOL.complete(&spool)?;
-    let spool = spool.with(&with_defaults);
+    let with_defaults = SPOOL.with_defaults(&spool)?;
+    let spool = spool.with_fields(&with_defaults);
 
     let size = with_defaults.get("size").and_then(Json::as_str);
     let bytes_max = size

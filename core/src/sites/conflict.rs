@@ -50,7 +50,8 @@ impl ConflictReason {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConflictingWrite {
     /// The side that made the write.
-    pub end: SyncSide,
+    #[serde(rename = "end")]
+    pub side: SyncSide,
     /// Time of the write on that side's clock.
     pub at: Timestamp,
     /// The value as JSON, or `None` for a removal.
@@ -61,12 +62,16 @@ pub struct ConflictingWrite {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FieldConflict {
     /// A JSON pointer; empty for the whole item.
-    pub member: String,
-    pub why: ConflictReason,
+    #[serde(rename = "member")]
+    pub pointer: String,
+    #[serde(rename = "why")]
+    pub reason: ConflictReason,
     /// The winning write.
-    pub kept: ConflictingWrite,
+    #[serde(rename = "kept")]
+    pub winner: ConflictingWrite,
     /// The discarded write.
-    pub lost: ConflictingWrite,
+    #[serde(rename = "lost")]
+    pub loser: ConflictingWrite,
 }
 
 /// A conflict log entry. Its layout is part of the storage and wire formats.
@@ -75,21 +80,22 @@ pub struct Conflict {
     /// Time of detection.
     pub at: Timestamp,
     pub item: SyncItem,
-    pub clash: FieldConflict,
+    #[serde(rename = "clash")]
+    pub details: FieldConflict,
 }
 
 impl Conflict {
     /// Creates a log entry. List entries are biometric data, so only their fingerprint is logged.
     pub fn new(item: &SyncItem, mut conflict: FieldConflict, now: Timestamp) -> Self {
-        if conflict.kept.at >= FINAL_TIMESTAMP && conflict.why == ConflictReason::Later {
-            conflict.why = ConflictReason::Revoked;
+        if conflict.winner.at >= FINAL_TIMESTAMP && conflict.reason == ConflictReason::Later {
+            conflict.reason = ConflictReason::Revoked;
         }
 
-        for side in [&mut conflict.kept, &mut conflict.lost] {
-            if side.at >= FINAL_TIMESTAMP {
-                side.at = now;
+        for write in [&mut conflict.winner, &mut conflict.loser] {
+            if write.at >= FINAL_TIMESTAMP {
+                write.at = now;
             }
-            side.value = side.value.take().map(|value| {
+            write.value = write.value.take().map(|value| {
                 if matches!(item, SyncItem::Entry(..)) {
                     format!(r#"{{"fingerprint":"{:016x}"}}"#, xxh3_64(value.as_bytes()))
                 } else {
@@ -101,13 +107,13 @@ impl Conflict {
         Self {
             at: now,
             item: item.clone(),
-            clash: conflict,
+            details: conflict,
         }
     }
 
     /// Sort key in the log, newest first. Identical on both sides.
     pub fn position(&self) -> String {
-        let name = serde_json::to_vec(&(&self.item, &self.clash)).unwrap_or_default();
+        let name = serde_json::to_vec(&(&self.item, &self.details)).unwrap_or_default();
         format!("{}{:016x}", Self::position_at(self.at), xxh3_64(&name))
     }
 
@@ -119,11 +125,11 @@ impl Conflict {
     /// Approximate serialized size in bytes.
     pub fn estimated_size(&self) -> usize {
         let FieldConflict {
-            member: field,
-            kept: kept_write,
-            lost: lost_write,
+            pointer: field,
+            winner: kept_write,
+            loser: lost_write,
             ..
-        } = &self.clash;
+        } = &self.details;
         let values = kept_write.value.iter().chain(&lost_write.value);
         64 + field.len() + values.map(String::len).sum::<usize>()
     }
@@ -131,15 +137,15 @@ impl Conflict {
     /// Describes for users which write won and why.
     pub fn explanation(&self) -> String {
         let FieldConflict {
-            kept: kept_write,
-            lost: lost_write,
+            winner: kept_write,
+            loser: lost_write,
             ..
-        } = &self.clash;
-        let winner = kept_write.end.as_str();
-        let loser = lost_write.end.as_str();
+        } = &self.details;
+        let winner = kept_write.side.as_str();
+        let loser = lost_write.side.as_str();
         let lead_secs = kept_write.at.since(lost_write.at).as_secs_f64();
 
-        match self.clash.why {
+        match self.details.reason {
             ConflictReason::Later if lead_secs < 0.1 => format!(
                 "neither end had seen the other's change, both were made at about the same time, and the {winner}'s counts as later"
             ),

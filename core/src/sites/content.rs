@@ -61,7 +61,7 @@ pub fn encode_presence(record: &DeviceRecord) -> Option<Content> {
         presence: record.presence,
         reason: record.reason,
         since: record.since,
-        last_at: record.last_seen,
+        last_seen: record.last_seen,
     };
     (record.presence != Presence::Never).then(|| encode_value(&presence, None))
 }

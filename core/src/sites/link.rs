@@ -21,7 +21,8 @@ pub type Digest = [u8; 32];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncSchedule {
     /// Interval between exchanges.
-    pub every: Duration,
+    #[serde(rename = "every")]
+    pub period: Duration,
     /// Whether every change also triggers an immediate exchange.
     pub is_live: bool,
 }
@@ -29,7 +30,7 @@ pub struct SyncSchedule {
 impl Default for SyncSchedule {
     fn default() -> Self {
         Self {
-            every: Duration::from_mins(5),
+            period: Duration::from_mins(5),
             is_live: false,
         }
     }
@@ -48,7 +49,7 @@ impl SyncSchedule {
         } else {
             Self::INTERVAL_MAX
         };
-        self.every.min(max)
+        self.period.min(max)
     }
 
     fn silence_timeout(self) -> Duration {
@@ -95,14 +96,18 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchHeader {
     /// Sequence number of the last response that the site applied.
-    pub number: u64,
+    #[serde(rename = "number")]
+    pub sequence: u64,
     /// Changes when the site is restored from a backup.
-    pub restores: u64,
-    pub pace: SyncSchedule,
+    #[serde(rename = "restores")]
+    pub restore_marker: u64,
+    #[serde(rename = "pace")]
+    pub schedule: SyncSchedule,
     /// Current time on the site's clock.
     pub now: Timestamp,
     /// Number of changes queued after this batch.
-    pub waiting: u64,
+    #[serde(rename = "waiting")]
+    pub pending_changes: u64,
     pub last_error: Option<LastError>,
 }
 
@@ -154,23 +159,28 @@ impl State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     pub role: Role,
-    pub pace: SyncSchedule,
+    #[serde(rename = "pace")]
+    pub schedule: SyncSchedule,
     pub joined_at: Timestamp,
     /// Changes when the sides no longer know each other's state, which triggers a full resync.
     pub generation: u64,
     /// The generation whose full resync has been queued.
-    pub filled: u64,
+    #[serde(rename = "filled")]
+    pub queued_generation: u64,
     /// Sequence number of the cloud's responses.
-    pub number: u64,
+    #[serde(rename = "number")]
+    pub sequence: u64,
     /// Cloud only: the last known restore markers of the site and the cloud.
-    pub restores: (u64, u64),
+    #[serde(rename = "restores")]
+    pub restore_markers: (u64, u64),
     /// The last time the site emptied its backlog.
     pub last_exchange: Option<Timestamp>,
     pub last_error: Option<LastError>,
     /// Whether the last exchange failed.
     pub is_failing: bool,
     /// The peer's last reported backlog.
-    pub to_receive: u64,
+    #[serde(rename = "to_receive")]
+    pub peer_backlog: u64,
     /// Offset of the peer's clock, including network delay. Positive if the peer is ahead.
     pub clock_offset_ms: i64,
     /// Number of changes sent.
@@ -178,14 +188,18 @@ pub struct Link {
     /// Number of changes received.
     pub received: u64,
     /// Site only: number of manually requested exchanges.
-    pub requested: u64,
+    #[serde(rename = "requested")]
+    pub requested_exchanges: u64,
     /// The last requested exchange that has finished.
-    pub served: u64,
+    #[serde(rename = "served")]
+    pub finished_exchange: u64,
     /// Site only: the last event that the cloud has received, per shard.
-    pub events: Vec<u64>,
+    #[serde(rename = "events")]
+    pub event_cursors: Vec<u64>,
     /// Cloud only: whether the devices are marked as belonging to a silent site. `None` during the
     /// transition.
-    pub shown_silent: Option<bool>,
+    #[serde(rename = "shown_silent")]
+    pub is_marked_silent: Option<bool>,
     /// Set when the link has been ended and its rows are being deleted.
     pub left_at: Option<Timestamp>,
 }
@@ -197,23 +211,23 @@ impl Link {
     pub fn new(role: Role, now: Timestamp) -> Self {
         Self {
             role,
-            pace: SyncSchedule::default(),
+            schedule: SyncSchedule::default(),
             joined_at: now,
             generation: 0,
-            filled: 0,
-            number: 0,
-            restores: (0, 0),
+            queued_generation: 0,
+            sequence: 0,
+            restore_markers: (0, 0),
             last_exchange: None,
             last_error: None,
             is_failing: false,
-            to_receive: 0,
+            peer_backlog: 0,
             clock_offset_ms: 0,
             sent: 0,
             received: 0,
-            requested: 0,
-            served: 0,
-            events: Vec::new(),
-            shown_silent: Some(false),
+            requested_exchanges: 0,
+            finished_exchange: 0,
+            event_cursors: Vec::new(),
+            is_marked_silent: Some(false),
             left_at: None,
         }
     }
@@ -260,7 +274,7 @@ impl Link {
 
         *credential = Some(secret);
         self.joined_at = now;
-        self.number = 0;
+        self.sequence = 0;
         self.last_exchange = None;
         self.start_full_resync(now);
         true
@@ -270,25 +284,26 @@ impl Link {
     /// regressed, as happens when it is restored from a backup or its data directory is rolled
     /// back.
     pub fn record_batch(&mut self, header: &BatchHeader, restores: u64, now: Timestamp) {
-        let restores = (header.restores, restores);
+        let restores = (header.restore_marker, restores);
 
         // The site is one behind if the last response was lost.
-        let is_in_sequence = (self.number.saturating_sub(1)..=self.number).contains(&header.number);
-        if !is_in_sequence || (self.number > 0 && restores != self.restores) {
+        let is_in_sequence =
+            (self.sequence.saturating_sub(1)..=self.sequence).contains(&header.sequence);
+        if !is_in_sequence || (self.sequence > 0 && restores != self.restore_markers) {
             self.start_full_resync(now);
         }
-        if let (0, Role::Cloud { invitation, .. }) = (self.number, &mut self.role) {
+        if let (0, Role::Cloud { invitation, .. }) = (self.sequence, &mut self.role) {
             *invitation = None;
         }
 
-        self.number = header.number.saturating_add(1);
-        self.restores = restores;
-        self.pace = header.pace;
-        self.record_peer_status(header.waiting, header.now, now);
+        self.sequence = header.sequence.saturating_add(1);
+        self.restore_markers = restores;
+        self.schedule = header.schedule;
+        self.record_peer_status(header.pending_changes, header.now, now);
         if let Some(error) = &header.last_error {
             self.record_error(&error.message, error.at);
         }
-        if header.waiting == 0 {
+        if header.pending_changes == 0 {
             self.last_exchange = Some(now);
         }
     }
@@ -297,12 +312,12 @@ impl Link {
     pub fn record_peer_status(&mut self, pending: u64, peer_time: Timestamp, now: Timestamp) {
         let offset = i128::from(peer_time.millis()) - i128::from(now.millis());
         self.clock_offset_ms = i64::try_from(offset).unwrap_or(i64::MAX);
-        self.to_receive = pending;
+        self.peer_backlog = pending;
     }
 
     /// Site only: records a finished exchange. `requested` is the request count at its start.
     pub fn record_exchange(&mut self, failure: Option<&str>, requested: u64, now: Timestamp) {
-        self.served = requested;
+        self.finished_exchange = requested;
         self.is_failing = failure.is_some();
         match failure {
             Some(message) => self.record_error(message, now),
@@ -322,18 +337,18 @@ impl Link {
     }
 
     /// Time since the last exchange, or since the join if there was none.
-    pub fn silence(&self, now: Timestamp) -> Duration {
+    pub fn time_since_exchange(&self, now: Timestamp) -> Duration {
         now.since(self.last_exchange.unwrap_or(self.joined_at))
     }
 
     /// Whether the site has been silent for so long that the state of its devices is unknown.
     pub fn is_silent(&self, now: Timestamp) -> bool {
-        self.silence(now) > self.pace.silence_timeout()
+        self.time_since_exchange(now) > self.schedule.silence_timeout()
     }
 
     /// The health of the link, given the local backlog.
     pub fn state(&self, backlog: Backlog, now: Timestamp) -> State {
-        let is_late = |oldest| now.since(oldest) > self.pace.silence_timeout();
+        let is_late = |oldest| now.since(oldest) > self.schedule.silence_timeout();
         if !self.is_joined() {
             State::Invited
         } else if self.is_failing {

@@ -40,7 +40,7 @@ pub fn reconcile(
     let mut merged = if local.exists && remote.exists {
         merge_fields(local, remote)
     } else {
-        merge_whole(local, remote)
+        merge_whole_item(local, remote)
     };
 
     if let Some(mut content) = merged.replica.content() {
@@ -85,11 +85,11 @@ pub fn reconcile(
 /// Handles, in the cloud, a site's write to a device that has moved to another site. The item stays
 /// deleted for the old site.
 pub fn reconcile_moved(local: &Replica, remote: &Replica, now: Timestamp) -> ReconcileResult {
-    let mut replica = merge_whole(local, remote).replica;
+    let mut replica = merge_whole_item(local, remote).replica;
     if replica.exists {
         replica.delete(SyncSide::Cloud, now);
     }
-    let is_lost = remote.exists && !local.seen.dominates(remote.seen);
+    let is_lost = remote.exists && !local.version_vector.dominates(remote.version_vector);
     let conflicts =
         whole_item_conflict(&replica, remote, ConflictReason::Moved).filter(|_| is_lost);
     let conflicts = conflicts.into_iter().collect();
@@ -98,15 +98,15 @@ pub fn reconcile_moved(local: &Replica, remote: &Replica, now: Timestamp) -> Rec
 
 /// Merges replicas of which one is deleted. The later of the deletion and the other's last write
 /// wins for the whole item.
-fn merge_whole(local: &Replica, remote: &Replica) -> ReconcileResult {
-    let (winner, loser) = if (remote.head, remote.exists) > (local.head, local.exists) {
+fn merge_whole_item(local: &Replica, remote: &Replica) -> ReconcileResult {
+    let (winner, loser) = if (remote.last_write, remote.exists) > (local.last_write, local.exists) {
         (remote, local)
     } else {
         (local, remote)
     };
 
     let has_seen_loser = if loser.exists {
-        winner.seen.dominates(loser.seen)
+        winner.version_vector.dominates(loser.version_vector)
     } else {
         !winner.exists || winner.has_seen(loser)
     };
@@ -115,7 +115,7 @@ fn merge_whole(local: &Replica, remote: &Replica) -> ReconcileResult {
 
     ReconcileResult {
         replica: Replica {
-            seen: local.seen.join(remote.seen),
+            version_vector: local.version_vector.join(remote.version_vector),
             ..winner.clone()
         },
         conflicts: conflicts.into_iter().collect(),
@@ -128,20 +128,20 @@ fn whole_item_conflict(
     reason: ConflictReason,
 ) -> Option<FieldConflict> {
     Some(FieldConflict {
-        member: String::new(),
-        why: reason,
-        kept: winner.to_write()?,
-        lost: loser.to_write()?,
+        pointer: String::new(),
+        reason,
+        winner: winner.to_write()?,
+        loser: loser.to_write()?,
     })
 }
 
 fn merge_fields(local: &Replica, remote: &Replica) -> ReconcileResult {
-    let paths: BTreeSet<_> = local.members.keys().chain(remote.members.keys()).collect();
+    let paths: BTreeSet<_> = local.fields.keys().chain(remote.fields.keys()).collect();
     let mut fields = BTreeMap::new();
     let mut conflicts = Vec::new();
 
     for path in paths {
-        let winner = match (local.members.get(path), remote.members.get(path)) {
+        let winner = match (local.fields.get(path), remote.fields.get(path)) {
             (Some(local_value), Some(remote_value)) => {
                 let (winner, winner_replica, loser) = if (remote_value.stamp, &remote_value.value)
                     > (local_value.stamp, &local_value.value)
@@ -150,8 +150,10 @@ fn merge_fields(local: &Replica, remote: &Replica) -> ReconcileResult {
                 } else {
                     (local_value, local, remote_value)
                 };
-                if winner.value != loser.value && !winner_replica.seen.contains(loser.stamp) {
-                    conflicts.push(field_conflict(
+                if winner.value != loser.value
+                    && !winner_replica.version_vector.contains(loser.stamp)
+                {
+                    conflicts.push(details(
                         path,
                         ConflictReason::Later,
                         winner.to_write(),
@@ -171,27 +173,27 @@ fn merge_fields(local: &Replica, remote: &Replica) -> ReconcileResult {
     }
 
     let mut replica = Replica {
-        seen: local.seen.join(remote.seen),
-        head: local.head.max(remote.head),
+        version_vector: local.version_vector.join(remote.version_vector),
+        last_write: local.last_write.max(remote.last_write),
         exists: true,
-        horizon: local.horizon.max(remote.horizon),
-        members: fields,
+        tombstone_horizon: local.tombstone_horizon.max(remote.tombstone_horizon),
+        fields,
     };
     replica.prune();
     ReconcileResult { replica, conflicts }
 }
 
-fn field_conflict(
+fn details(
     path: &str,
     reason: ConflictReason,
     winner: ConflictingWrite,
     loser: &StampedValue,
 ) -> FieldConflict {
     FieldConflict {
-        member: path.to_owned(),
-        why: reason,
-        kept: winner,
-        lost: loser.to_write(),
+        pointer: path.to_owned(),
+        reason,
+        winner,
+        loser: loser.to_write(),
     }
 }
 
@@ -249,7 +251,7 @@ impl ReconcileResult {
     /// Resolves paths where one side wrote a leaf value and the other an object. The later write
     /// wins.
     fn resolve_shape_conflicts(&mut self, content: &mut Content) {
-        let fields = &self.replica.members;
+        let fields = &self.replica.fields;
         for (path, parent) in fields {
             let prefix = format!("{path}/");
             let children = fields.range(prefix.clone()..);
@@ -266,14 +268,12 @@ impl ReconcileResult {
                 content.remove(path);
             } else if latest.stamp > parent.stamp {
                 content.remove(path);
-                let conflict =
-                    field_conflict(path, ConflictReason::Shape, latest.to_write(), parent);
+                let conflict = details(path, ConflictReason::Shape, latest.to_write(), parent);
                 self.conflicts.push(conflict);
             } else {
                 for (path, child) in children {
                     content.remove(path);
-                    let conflict =
-                        field_conflict(path, ConflictReason::Shape, parent.to_write(), child);
+                    let conflict = details(path, ConflictReason::Shape, parent.to_write(), child);
                     self.conflicts.push(conflict);
                 }
             }
@@ -292,26 +292,25 @@ impl ReconcileResult {
         for path in paths {
             restore_field(content, before, &path);
             let winner = ConflictingWrite {
-                end: constraints.side,
+                side: constraints.side,
                 at: constraints.now,
                 value: before.get(&path).map(|old| old.text.clone()),
             };
 
             // The local value is restored, so it no longer counts as lost.
-            self.conflicts.retain(|conflict| conflict.member != path);
+            self.conflicts.retain(|conflict| conflict.pointer != path);
 
             // A removal older than the horizon has no tombstone.
             let removal = StampedValue {
                 value: None,
                 stamp: Stamp {
-                    at: self.replica.horizon,
-                    end: constraints.side.other(),
+                    at: self.replica.tombstone_horizon,
+                    side: constraints.side.other(),
                     counter: 0,
                 },
             };
-            let loser = self.replica.members.get(&path).unwrap_or(&removal);
-            self.conflicts
-                .push(field_conflict(&path, reason, winner, loser));
+            let loser = self.replica.fields.get(&path).unwrap_or(&removal);
+            self.conflicts.push(details(&path, reason, winner, loser));
         }
     }
 }
@@ -319,7 +318,7 @@ impl ReconcileResult {
 impl StampedValue {
     fn to_write(&self) -> ConflictingWrite {
         ConflictingWrite {
-            end: self.stamp.end,
+            side: self.stamp.side,
             at: self.stamp.at,
             value: self.value.clone(),
         }
@@ -329,7 +328,7 @@ impl StampedValue {
 impl Replica {
     /// Whether a missing field was removed, as opposed to never received.
     fn has_removed(&self, stamp: Stamp) -> bool {
-        self.seen.contains(stamp) && stamp.at <= self.horizon
+        self.version_vector.contains(stamp) && stamp.at <= self.tombstone_horizon
     }
 
     /// The whole item as one write, whose value is an object keyed by JSON pointer. `None` if the
@@ -346,7 +345,7 @@ impl Replica {
             text + "}"
         });
 
-        let Stamp { at, end, .. } = self.head?;
-        Some(ConflictingWrite { end, at, value })
+        let Stamp { at, side, .. } = self.last_write?;
+        Some(ConflictingWrite { side, at, value })
     }
 }

@@ -212,7 +212,7 @@ proptest! {
         prop_assert_eq!(site.state(), cloud.state());
         prop_assert_eq!(&site.replica, &cloud.replica);
         let log = site.conflicts.iter().chain(&cloud.conflicts);
-        let lost: String = log.filter_map(|clash| clash.lost.value.as_deref()).collect();
+        let lost: String = log.filter_map(|clash| clash.loser.value.as_deref()).collect();
         for value in acknowledged {
             let is_replaced = site.overwritten.contains(&value) || cloud.overwritten.contains(&value);
             let is_there = values(&site.shadow).contains(&value);

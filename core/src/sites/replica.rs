@@ -33,7 +33,8 @@ pub struct Field {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub(super) at: Timestamp,
-    pub(super) end: SyncSide,
+    #[serde(rename = "end")]
+    pub(super) side: SyncSide,
     pub(super) counter: u64,
 }
 
@@ -47,7 +48,7 @@ pub(super) struct VersionVector {
 impl VersionVector {
     pub(super) const fn contains(self, stamp: Stamp) -> bool {
         stamp.counter
-            <= match stamp.end {
+            <= match stamp.side {
                 SyncSide::Site => self.site,
                 SyncSide::Cloud => self.cloud,
             }
@@ -87,13 +88,17 @@ pub(super) struct StampedValue {
 /// storage and wire formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    pub(super) seen: VersionVector,
+    #[serde(rename = "seen")]
+    pub(super) version_vector: VersionVector,
     /// The last write to any field, or the item's deletion.
-    pub(super) head: Option<Stamp>,
+    #[serde(rename = "head")]
+    pub(super) last_write: Option<Stamp>,
     pub(super) exists: bool,
     /// A missing field whose write was seen and is not newer than this was removed.
-    pub(super) horizon: Timestamp,
-    pub(super) members: BTreeMap<String, StampedValue>,
+    #[serde(rename = "horizon")]
+    pub(super) tombstone_horizon: Timestamp,
+    #[serde(rename = "members")]
+    pub(super) fields: BTreeMap<String, StampedValue>,
 }
 
 fn next_millisecond(at: Timestamp) -> Timestamp {
@@ -107,18 +112,20 @@ impl Replica {
 
     /// Whether this replica has seen the last write of `other`.
     pub fn has_seen(&self, other: &Self) -> bool {
-        other.head.is_some_and(|head| self.seen.contains(head))
+        other
+            .last_write
+            .is_some_and(|head| self.version_vector.contains(head))
     }
 
     /// Whether this replica survived the deletion in `other`. False for an item recreated after the
     /// deletion, which inherits its horizon.
     pub fn survived_deletion(&self, other: &Self) -> bool {
-        self.exists && !other.exists && self.horizon < other.horizon
+        self.exists && !other.exists && self.tombstone_horizon < other.tombstone_horizon
     }
 
     /// The live fields, or `None` if the item does not exist.
     pub fn content(&self) -> Option<Content> {
-        let fields = self.members.iter().filter_map(|(path, stamped)| {
+        let fields = self.fields.iter().filter_map(|(path, stamped)| {
             let text = stamped.value.clone()?;
             let at = Some(stamped.stamp.at);
             Some((path.clone(), Field { text, at }))
@@ -128,7 +135,7 @@ impl Replica {
 
     /// Approximate serialized size in bytes.
     pub fn estimated_size(&self) -> usize {
-        let fields = self.members.iter();
+        let fields = self.fields.iter();
         let sizes = fields
             .map(|(path, field)| 28 + path.len() + field.value.as_ref().map_or(0, String::len));
         64 + sizes.sum::<usize>()
@@ -150,25 +157,17 @@ impl Replica {
             return false;
         }
 
-        let counter = self.seen.increment(side, now);
+        let counter = self.version_vector.increment(side, now);
         let latest = writes.iter().map(|(.., at)| *at).max().unwrap_or(now);
         let at = self
-            .head
+            .last_write
             .map_or(latest, |head| latest.max(next_millisecond(head.at)));
-        self.head = Some(Stamp {
-            at,
-            end: side,
-            counter,
-        });
+        self.last_write = Some(Stamp { at, side, counter });
         self.exists = true;
 
         for (path, value, at) in writes {
-            let stamp = Stamp {
-                at,
-                end: side,
-                counter,
-            };
-            self.members.insert(path, StampedValue { value, stamp });
+            let stamp = Stamp { at, side, counter };
+            self.fields.insert(path, StampedValue { value, stamp });
         }
         self.prune();
         true
@@ -177,16 +176,16 @@ impl Replica {
     /// The timestamped writes that turn the replica's fields into `content`.
     fn diff(&self, content: &Content, now: Timestamp) -> Vec<(String, Option<String>, Timestamp)> {
         let write_time = |path: &str, at: Timestamp| {
-            let replaced = self.members.get(path).map(|existing| existing.stamp.at);
+            let replaced = self.fields.get(path).map(|existing| existing.stamp.at);
             at.max(next_millisecond(
-                replaced.unwrap_or_default().max(self.horizon),
+                replaced.unwrap_or_default().max(self.tombstone_horizon),
             ))
         };
 
         let writes = content.iter().filter_map(|(path, field)| {
             // Shadow timestamps have a resolution of one second.
             let at = field.at.filter(|at| at.seconds() != now.seconds());
-            let is_unchanged = self.members.get(path).is_some_and(|existing| {
+            let is_unchanged = self.fields.get(path).is_some_and(|existing| {
                 let is_newer = |at: Timestamp| at.seconds() > existing.stamp.at.seconds();
                 let is_rewritten =
                     path.starts_with(DESIRED_PREFIX) && field.at.is_some_and(is_newer);
@@ -196,7 +195,7 @@ impl Replica {
             (!is_unchanged).then(|| (path.clone(), Some(field.text.clone()), at))
         });
 
-        let removals = self.members.iter();
+        let removals = self.fields.iter();
         let removals =
             removals.filter(|(path, field)| field.value.is_some() && !content.contains_key(*path));
         let removals = removals.map(|(path, _)| (path.clone(), None, write_time(path, now)));
@@ -206,23 +205,19 @@ impl Replica {
     /// Marks the item as deleted and drops all fields.
     pub(super) fn delete(&mut self, side: SyncSide, now: Timestamp) {
         let at = self
-            .head
+            .last_write
             .map_or(now, |head| now.max(next_millisecond(head.at)));
-        let counter = self.seen.increment(side, now);
-        self.head = Some(Stamp {
-            at,
-            end: side,
-            counter,
-        });
-        self.horizon = at;
+        let counter = self.version_vector.increment(side, now);
+        self.last_write = Some(Stamp { at, side, counter });
+        self.tombstone_horizon = at;
         self.exists = false;
-        self.members.clear();
+        self.fields.clear();
     }
 
     /// Drops the oldest tombstones that exceed the limits.
     pub(super) fn prune(&mut self) {
         let tombstones = self
-            .members
+            .fields
             .iter()
             .filter(|(_, entry)| entry.value.is_none());
         let mut tombstones: Vec<_> = tombstones
@@ -241,8 +236,8 @@ impl Replica {
         let excess = excess.map(|(_, (stamp, path))| (stamp.at, path.clone()));
 
         for (at, path) in excess.collect::<Vec<_>>() {
-            self.horizon = self.horizon.max(at);
-            self.members.remove(&path);
+            self.tombstone_horizon = self.tombstone_horizon.max(at);
+            self.fields.remove(&path);
         }
     }
 }

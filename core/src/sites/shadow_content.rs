@@ -143,10 +143,7 @@ impl Branch {
     fn section(self) -> StoredSection {
         let mut timestamps = Vec::new();
         let state = self.finish(&mut timestamps).to_text();
-        StoredSection {
-            state,
-            stamps: timestamps,
-        }
+        StoredSection { state, timestamps }
     }
 }
 

@@ -54,10 +54,10 @@ fn the_last_write_wins_per_field() {
         panic!("{:?}", cloud.conflicts)
     };
     assert_eq!(
-        (clash.member.as_str(), clash.kept.end),
+        (clash.pointer.as_str(), clash.winner.side),
         ("/desired/mode", SyncSide::Site)
     );
-    assert_eq!(clash.lost.value.as_deref(), Some(r#""day""#));
+    assert_eq!(clash.loser.value.as_deref(), Some(r#""day""#));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_rejected_removal_is_reverted_and_logged() {
             panic!("{clashes:?}")
         };
         assert_eq!(
-            (clash.why, clash.lost.end),
+            (clash.reason, clash.loser.side),
             (ConflictReason::Refused, SyncSide::Site)
         );
         assert_eq!(merged(&site, &replica).replica, replica);
@@ -231,7 +231,9 @@ fn a_revocation_wins_against_later_writes() {
     );
     let item = SyncItem::Certificate(None, CertificateId::new([7; 32]));
     assert_eq!(
-        Conflict::new(&item, conflicts.remove(0), at(9)).clash.why,
+        Conflict::new(&item, conflicts.remove(0), at(9))
+            .details
+            .reason,
         ConflictReason::Revoked
     );
 }
@@ -265,11 +267,11 @@ fn a_rollback_triggers_a_resync_but_a_lost_response_does_not() {
     let mut begins_anew = |number, restores| {
         let before = link.generation;
         let greeting = BatchHeader {
-            number,
-            restores,
-            pace: SyncSchedule::default(),
+            sequence: number,
+            restore_marker: restores,
+            schedule: SyncSchedule::default(),
             now: at(3),
-            waiting: 0,
+            pending_changes: 0,
             last_error: None,
         };
         link.record_batch(&greeting, 0, at(3));

@@ -252,7 +252,10 @@ impl JsonDecoder<'_> {
 }
 
 /// Applies `metric_prefix`.
-pub(crate) fn prefixed(readings: Readings, prefix: Option<&str>) -> Result<Readings, DecodeError> {
+pub(crate) fn prefix_readings(
+    readings: Readings,
+    prefix: Option<&str>,
+) -> Result<Readings, DecodeError> {
     let Some(prefix) = prefix else {
         return Ok(readings);
     };

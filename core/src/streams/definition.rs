@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     DecodeError, Decoder, FixedFields, Pattern, Provenance, Publisher, Report, Sample,
-    error::FirstError, pattern::TopicCaptures, prefixed,
+    error::FirstError, pattern::TopicCaptures, prefix_readings,
 };
 use crate::{
     ids::{ClientId, DeviceId},
@@ -165,7 +165,7 @@ impl Stream {
             };
             let payload_device = || resolve_payload_device(name, publisher, author, is_fixed);
 
-            let readings = prefixed(sample.readings, captures.metric_prefix.as_deref());
+            let readings = prefix_readings(sample.readings, captures.metric_prefix.as_deref());
             match (sender.clone().unwrap_or_else(payload_device), readings) {
                 (Ok(device), Ok(readings)) => reports.push(Report {
                     device,

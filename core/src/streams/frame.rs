@@ -38,7 +38,7 @@ pub(crate) struct FrameField {
     pub(crate) offset: usize,
     /// Length in bytes, 1 to 8.
     pub(crate) length: usize,
-    pub(crate) number: NumberType,
+    pub(crate) number_type: NumberType,
     pub(crate) order: ByteOrder,
     pub(crate) scale: Scale,
 }
@@ -123,7 +123,7 @@ impl FrameField {
             ByteOrder::WordSwapped => bytes.rchunks(2).flatten().fold(0, add),
         };
 
-        match (self.number, u32::try_from(bits)) {
+        match (self.number_type, u32::try_from(bits)) {
             (NumberType::Unsigned, _) => bits as f64,
             (NumberType::Signed, _) => {
                 let unused = 64 - 8 * self.length;

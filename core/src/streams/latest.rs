@@ -112,7 +112,7 @@ impl LatestValues {
     }
 
     pub fn get(&self, metric: &str) -> Option<Latest> {
-        self.at(position(&self.layout, metric)?)
+        self.value_at(position(&self.layout, metric)?)
     }
 
     /// Looks up a name that a user gave. Its [unwrapped name](unwrapped_name) counts too, if that
@@ -135,10 +135,10 @@ impl LatestValues {
     }
 
     fn latest(&self) -> impl Iterator<Item = Latest> {
-        (0..).map_while(|index| self.at(index))
+        (0..).map_while(|index| self.value_at(index))
     }
 
-    fn at(&self, index: usize) -> Option<Latest> {
+    fn value_at(&self, index: usize) -> Option<Latest> {
         Some(Latest {
             value: *self.values.get(index)?,
             at: self.times.get(index).copied().unwrap_or(self.newest),

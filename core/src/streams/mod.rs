@@ -48,7 +48,7 @@ pub use report::{
 pub use scrub::{ScrubProgress, ScrubStep};
 pub use status::{Failure, Status};
 
-pub(crate) use decoder::{Format, prefixed, trim_payload};
+pub(crate) use decoder::{Format, prefix_readings, trim_payload};
 pub(crate) use definition::{authorize_topic_device, resolve_payload_device, resolve_sender};
 pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
 pub(crate) use json::{Capture, EventKind, PointerTree};
@@ -57,4 +57,4 @@ pub(crate) use provenance::{FixedFields, LevelSet, device_level};
 pub(crate) use repair::{repair_json, text as payload_text};
 pub(crate) use scale::{Scale, parse_number_or_bool};
 pub(crate) use senml::BaseName;
-pub(crate) use time::{parse_timestamp, plausible};
+pub(crate) use time::{parse_timestamp, plausible_time};

@@ -335,10 +335,10 @@ pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, InvalidField> {
         FormatName::Encoded(encoding) if has_field("frame_pointer") => document(
             spec,
             PointerTree::default(),
-            Some((encoding, fields(spec)?)),
+            Some((encoding, frame_fields(spec)?)),
         )?,
-        FormatName::Encoded(encoding) => Format::Frame(Some(encoding), fields(spec)?),
-        FormatName::Bytes => Format::Frame(None, fields(spec)?),
+        FormatName::Encoded(encoding) => Format::Frame(Some(encoding), frame_fields(spec)?),
+        FormatName::Bytes => Format::Frame(None, frame_fields(spec)?),
         FormatName::Number => number(spec)?,
         FormatName::SenmlJson => Format::SenmlJson(base_name),
         FormatName::SenmlCbor => Format::SenmlCbor(base_name),
@@ -413,7 +413,7 @@ fn number(spec: &Spec<'_>) -> Result<Format, InvalidField> {
     Ok(Format::Number(name.to_owned(), scale(&metric)?))
 }
 
-fn fields(spec: &Spec<'_>) -> Result<Vec<FrameField>, InvalidField> {
+fn frame_fields(spec: &Spec<'_>) -> Result<Vec<FrameField>, InvalidField> {
     let metrics = metrics(spec)?;
     if metrics.is_empty() {
         let detail = "is required: each metric needs `name`, `offset` and `type`";
@@ -462,7 +462,7 @@ fn field(metric: &Spec<'_>) -> Result<FrameField, InvalidField> {
         name: metric.required("name", name)?.to_owned(),
         offset: metric.required("offset", |spec, field| spec.integer(field, 0..=OFFSET_MAX))?,
         length,
-        number: number_type,
+        number_type,
         order,
         scale: scale(metric)?,
     })

@@ -25,7 +25,7 @@ pub(super) fn from_unix_time(number: f64, now: Timestamp) -> Option<Timestamp> {
     reason = "the cast saturates, and neither bound is a plausible time"
 )]
 pub(super) fn from_unix_millis(millis: f64, now: Timestamp) -> Option<Timestamp> {
-    plausible(Timestamp::from_millis(millis.round() as u64), now)
+    plausible_time(Timestamp::from_millis(millis.round() as u64), now)
 }
 
 /// Parses a date-time or a Unix time. A time without an offset is in `zone`.
@@ -36,13 +36,13 @@ pub(crate) fn parse_timestamp(text: &str, zone: &Zone, now: Timestamp) -> Option
     }
     let timestamp = Timestamp::parse_lenient(text)?;
     if !Timestamp::is_local_text(text) {
-        return plausible(timestamp, now);
+        return plausible_time(timestamp, now);
     }
     // In the repeated hour at the end of DST, prefer the later instant unless it is in the future.
     let [earlier_instant, later_instant] = zone.instants(timestamp);
-    plausible(later_instant, now).or_else(|| plausible(earlier_instant, now))
+    plausible_time(later_instant, now).or_else(|| plausible_time(earlier_instant, now))
 }
 
-pub(crate) fn plausible(at: Timestamp, now: Timestamp) -> Option<Timestamp> {
+pub(crate) fn plausible_time(at: Timestamp, now: Timestamp) -> Option<Timestamp> {
     (now.since(at) <= AGE_MAX && at.since(now) <= AHEAD_MAX).then_some(at)
 }

@@ -43,7 +43,7 @@ impl<K: Ord, V> Group<K, V> {
     /// all if none is preferred. Deterministic for a given group and random `seed`.
     pub fn pick(&self, seed: u64, mut prefer: impl FnMut(&K, &V) -> bool) -> Option<(&K, &V)> {
         for probe in 0..PROBES {
-            let (key, value) = self.member_for_draw(mix(seed, probe))?;
+            let (key, value) = self.random_member(mix(seed, probe))?;
             if prefer(key, value) {
                 return Some((key, value));
             }
@@ -55,10 +55,10 @@ impl<K: Ord, V> Group<K, V> {
             .count();
         if preferred == 0 {
             return self
-                .member_for_draw(mix(seed, PROBES))
+                .random_member(mix(seed, PROBES))
                 .map(|(key, value)| (key, value));
         }
-        let position = index(mix(seed, PROBES), preferred);
+        let position = random_index(mix(seed, PROBES), preferred);
         self.iter()
             .filter(|(key, value)| prefer(key, value))
             .nth(position)
@@ -97,8 +97,8 @@ impl<K: Ord, V> Group<K, V> {
             .retain_mut(|(key, value)| should_keep(key, value));
     }
 
-    fn member_for_draw(&self, random: u64) -> Option<&(K, V)> {
-        self.members.get(index(random, self.members.len()))
+    fn random_member(&self, random: u64) -> Option<&(K, V)> {
+        self.members.get(random_index(random, self.members.len()))
     }
 }
 
@@ -110,7 +110,7 @@ pub fn mix(seed: u64, step: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-fn index(random: u64, len: usize) -> usize {
+fn random_index(random: u64, len: usize) -> usize {
     // Both conversions are exact on 64-bit targets and harmless on 32-bit targets.
     let len = u64::try_from(len).unwrap_or(u64::MAX);
     random

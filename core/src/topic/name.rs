@@ -107,22 +107,22 @@ pub(super) fn check_text(text: &str, limits: &Limits) -> Result<bool, TopicError
     }
 
     let mut slashes = 0_usize;
-    let mut control = false;
-    let mut wildcard = false;
+    let mut has_control = false;
+    let mut has_wildcard = false;
     for byte in text.bytes() {
         slashes += usize::from(byte == b'/');
-        control |= byte.is_ascii_control();
-        wildcard |= matches!(byte, b'+' | b'#');
+        has_control |= byte.is_ascii_control();
+        has_wildcard |= matches!(byte, b'+' | b'#');
     }
 
     let levels_max = limits.levels_max.min(LEVELS_MAX);
     if slashes >= levels_max {
         return Err(TopicError::TooDeep { max: levels_max });
     }
-    if control || (!text.is_ascii() && text.chars().any(char::is_control)) {
+    if has_control || (!text.is_ascii() && text.chars().any(char::is_control)) {
         return Err(TopicError::ControlCharacter);
     }
-    Ok(wildcard)
+    Ok(has_wildcard)
 }
 
 #[cfg(test)]

@@ -45,19 +45,19 @@ impl<K: Ord, V> Subscribers<K, V> {
     pub(super) fn get(&self, group: Option<&str>, key: &K) -> Option<&V> {
         match group {
             None => self.direct.get(key),
-            Some(name) => self.groups.get(self.group_at(name).ok()?)?.get(key),
+            Some(name) => self.groups.get(self.group_index(name).ok()?)?.get(key),
         }
     }
 
     pub(super) fn group(&self, name: &str) -> Option<&Group<K, V>> {
-        self.groups.get(self.group_at(name).ok()?)
+        self.groups.get(self.group_index(name).ok()?)
     }
 
     pub(super) fn get_mut(&mut self, group: Option<&str>, key: &K) -> Option<&mut V> {
         match group {
             None => self.direct.get_mut(key),
             Some(name) => {
-                let index = self.group_at(name).ok()?;
+                let index = self.group_index(name).ok()?;
                 self.groups.get_mut(index)?.get_mut(key)
             },
         }
@@ -70,7 +70,7 @@ impl<K: Ord, V> Subscribers<K, V> {
             return (self.direct.insert(key, value), is_first);
         };
 
-        let index = self.group_at(name);
+        let index = self.group_index(name);
         if let Err(index) = index {
             insert_exact(&mut self.groups, index, Group::new(name));
         }
@@ -88,7 +88,7 @@ impl<K: Ord, V> Subscribers<K, V> {
             return Some((value, self.direct.is_empty()));
         };
 
-        let index = self.group_at(name).ok()?;
+        let index = self.group_index(name).ok()?;
         let group = self.groups.get_mut(index)?;
         let value = group.remove(key)?;
         let is_last = group.is_empty();
@@ -98,7 +98,7 @@ impl<K: Ord, V> Subscribers<K, V> {
         Some((value, is_last))
     }
 
-    fn group_at(&self, name: &str) -> Result<usize, usize> {
+    fn group_index(&self, name: &str) -> Result<usize, usize> {
         self.groups.binary_search_by(|group| group.name().cmp(name))
     }
 }

@@ -27,15 +27,15 @@ const SWEEP_BATCH_SIZE: usize = 200;
 pub struct Session {
     pub user: Name,
     /// The SHA-256 of the secret, in hex.
-    pub secret: Option<String>,
+    pub secret_hash: Option<String>,
     /// The hash of the previous secret, which requests in flight may still carry.
-    pub previous: Option<String>,
+    pub previous_hash: Option<String>,
     /// The token that mutating requests must send with the cookie.
     pub csrf: String,
     /// The client address at login.
     pub address: Option<IpAddr>,
     /// The client's user agent.
-    pub agent: Option<String>,
+    pub user_agent: Option<String>,
     pub created_at: Timestamp,
     /// The expiry time. Activity extends it.
     pub expires_at: Timestamp,
@@ -53,10 +53,10 @@ impl Session {
         fields.insert("user", text(self.user.as_str()));
         fields.insert("csrf", text(&self.csrf));
         for (name, value) in [
-            ("secret", self.secret.clone()),
-            ("previous", self.previous.clone()),
+            ("secret", self.secret_hash.clone()),
+            ("previous", self.previous_hash.clone()),
             ("address", self.address.map(|address| address.to_string())),
-            ("agent", self.agent.clone()),
+            ("agent", self.user_agent.clone()),
             ("made_at", Some(self.created_at.rfc3339())),
             ("ends_at", Some(self.expires_at.rfc3339())),
         ] {
@@ -90,14 +90,14 @@ fn read(spec: &Spec<'_>) -> Result<Session, InvalidField> {
     let address = spec.text("address")?.map(str::parse).transpose();
     Ok(Session {
         user: spec.name("user")?.ok_or_else(|| missing("user"))?,
-        secret: spec.text("secret")?.map(str::to_owned),
-        previous: spec.text("previous")?.map(str::to_owned),
+        secret_hash: spec.text("secret")?.map(str::to_owned),
+        previous_hash: spec.text("previous")?.map(str::to_owned),
         csrf: spec
             .text("csrf")?
             .ok_or_else(|| missing("csrf"))?
             .to_owned(),
         address: address.map_err(|_error| spec.error("address", "must be an IP address"))?,
-        agent: spec.text("agent")?.map(str::to_owned),
+        user_agent: spec.text("agent")?.map(str::to_owned),
         created_at: spec
             .timestamp("made_at")?
             .ok_or_else(|| missing("made_at"))?,

@@ -22,7 +22,7 @@ pub struct Token {
     pub devices: Option<String>,
     pub expires_at: Option<Timestamp>,
     /// The SHA-256 of the token, in hex.
-    pub secret: Option<String>,
+    pub secret_hash: Option<String>,
     /// The secret can also sign the requests of AWS clients.
     pub is_for_aws: bool,
     /// The encrypted secret. Verifying a signature needs the secret itself, not its hash.
@@ -86,7 +86,7 @@ pub(crate) fn read(spec: &Spec<'_>) -> Result<Token, InvalidField> {
         roles: spec.names("roles", ROLES_MAX)?,
         devices: spec.text("devices")?.map(str::to_owned),
         expires_at: spec.timestamp("expires_at")?,
-        secret: spec.text("secret")?.map(str::to_owned),
+        secret_hash: spec.text("secret")?.map(str::to_owned),
         is_for_aws: spec.flag("aws")?,
         signing_key: signing_key.map(str::to_owned),
     })

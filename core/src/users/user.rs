@@ -18,7 +18,7 @@ const HASH_PREFIX: &str = "$argon2id$";
 pub struct User {
     pub roles: Vec<Name>,
     /// The password hash in PHC format. `None` disables password login.
-    pub password: Option<String>,
+    pub password_hash: Option<String>,
     pub is_disabled: bool,
     /// The issuer and subject at an identity provider.
     pub identity: Option<(String, String)>,
@@ -79,7 +79,7 @@ fn read(spec: &Spec<'_>) -> Result<User, InvalidField> {
 
     Ok(User {
         roles: spec.names("roles", ROLES_MAX)?,
-        password: password.map(str::to_owned),
+        password_hash: password.map(str::to_owned),
         is_disabled: spec.flag("disabled")?,
         identity,
     })

@@ -17,7 +17,7 @@ use crate::{
     calls::{self, Call, Hook},
     convert::{duration, exception, json, parse, raise},
     provision::Secret,
-    queue::{Item, Limits, Queue, inner},
+    queue::{Item, Limits, Queue, unwrap_items},
     wait::{run_interruptibly, without_gil},
 };
 
@@ -60,7 +60,7 @@ impl Options {
             builder = builder.secret(secret.get().0.clone());
         }
         if let Some(limits) = self.limits {
-            builder = builder.limits(limits.checked()?);
+            builder = builder.limits(limits.into_validated()?);
         }
         if let Some(url) = self.server {
             builder = builder.server(&url);
@@ -154,7 +154,7 @@ impl Client {
     }
 
     fn push(&self, py: Python<'_>, items: Vec<Py<Item>>) -> PyResult<Vec<String>> {
-        let items = inner(&items);
+        let items = unwrap_items(&items);
         without_gil(py, || match items.as_slice() {
             [item] => self.inner.send(item).map(|id| vec![id]),
             several => self.inner.queue().push_all(several),

@@ -98,7 +98,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn checked(self) -> PyResult<umbel_edge::Limits> {
+    pub(crate) fn into_validated(self) -> PyResult<umbel_edge::Limits> {
         let mut limits = umbel_edge::Limits::default();
         limits.max_bytes = self.max_bytes;
         limits.max_items = self.max_items;
@@ -120,7 +120,7 @@ impl Queue {
     }
 
     fn push(&self, py: Python<'_>, items: Vec<Py<Item>>) -> PyResult<Vec<String>> {
-        let items = inner(&items);
+        let items = unwrap_items(&items);
         without_gil(py, || self.0.push_all(&items))
     }
 
@@ -168,7 +168,7 @@ impl Queue {
     }
 
     fn set_limits(&self, py: Python<'_>, limits: Limits) -> PyResult<()> {
-        let limits = limits.checked()?;
+        let limits = limits.into_validated()?;
         without_gil(py, || self.0.set_limits(&limits))
     }
 
@@ -177,6 +177,6 @@ impl Queue {
     }
 }
 
-pub(crate) fn inner(items: &[Py<Item>]) -> Vec<umbel_edge::Item> {
+pub(crate) fn unwrap_items(items: &[Py<Item>]) -> Vec<umbel_edge::Item> {
     items.iter().map(|item| item.get().0.clone()).collect()
 }

@@ -26,7 +26,7 @@ pub(super) fn send(dir: &Path, command: &SendCommand) -> Result<()> {
             let mut bytes = payload.clone().unwrap_or_default().into_bytes();
             if payload.is_none() {
                 let result = io::stdin().take(READ_MAX).read_to_end(&mut bytes);
-                result.map_err(unreadable)?;
+                result.map_err(stdin_error)?;
             }
             print_line(queue.push(&Item::message(topic, bytes)?)?)
         },
@@ -51,7 +51,7 @@ fn send_json(queue: &Queue, argument: Option<&str>, make_item: &ItemFactory<'_>)
     let mut line = 0;
     let mut bytes = 0;
     loop {
-        let result = next(&mut reader, &mut line, &mut bytes).and_then(|values| {
+        let result = read_json_values(&mut reader, &mut line, &mut bytes).and_then(|values| {
             let Some(values) = values else {
                 return Ok(false);
             };
@@ -77,7 +77,7 @@ fn send_json(queue: &Queue, argument: Option<&str>, make_item: &ItemFactory<'_>)
 }
 
 /// Reads the values of the next line, or of several lines if a value spans them. Flattens arrays. Returns `None` at the end.
-fn next(
+fn read_json_values(
     reader: &mut BufReader<impl Read>,
     line: &mut usize,
     bytes: &mut usize,
@@ -93,7 +93,7 @@ fn next(
         let count = reader
             .take(READ_MAX)
             .read_until(b'\n', &mut text)
-            .map_err(unreadable)?;
+            .map_err(stdin_error)?;
         *line += 1;
         *bytes += count;
         if text.is_empty() {
@@ -133,19 +133,19 @@ fn flatten_array(value: Value) -> Vec<Value> {
 fn standard_input<'a>() -> Result<Box<dyn Read + 'a>> {
     let mut input = io::stdin().lock();
     if !matches!(
-        input.fill_buf().map_err(unreadable)?,
+        input.fill_buf().map_err(stdin_error)?,
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..]
     ) {
         return Ok(Box::new(input));
     }
 
     let mut bytes = Vec::new();
-    input.read_to_end(&mut bytes).map_err(unreadable)?;
+    input.read_to_end(&mut bytes).map_err(stdin_error)?;
     let text =
         files::decode(bytes).ok_or_else(|| Error::invalid("standard input", "it is not text"))?;
     Ok(Box::new(Cursor::new(text)))
 }
 
-fn unreadable(error: io::Error) -> Error {
+fn stdin_error(error: io::Error) -> Error {
     Error::file(Path::new("standard input"), error)
 }

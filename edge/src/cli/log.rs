@@ -20,14 +20,14 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 struct Log(Mutex<Option<PathBuf>>);
 
 pub(super) fn to_terminal() {
-    begin(None);
+    init_subscriber(None);
 }
 
 pub(super) fn to_terminal_and_file(folder: &Folder) {
-    begin(folder.path().is_dir().then(|| folder.file(FILE)));
+    init_subscriber(folder.path().is_dir().then(|| folder.file(FILE)));
 }
 
-fn begin(file: Option<PathBuf>) {
+fn init_subscriber(file: Option<PathBuf>) {
     let variable = std::env::var_os("UMBEL_EDGE_LOG");
     let level = variable.and_then(|level| level.to_str()?.parse().ok());
     // Log only this crate: libraries log the data that they send, including tokens.

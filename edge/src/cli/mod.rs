@@ -117,7 +117,9 @@ fn provision(dir: &Path, args: &ProvisionArgs) -> Result<()> {
         provisioning = provisioning.secret(secret);
     }
 
-    let (identity, is_new) = provisioning.facts(read_device_info(args)?).complete()?;
+    let (identity, is_new) = provisioning
+        .facts(read_device_info(args)?)
+        .provision_if_needed()?;
     let device = identity.device_id;
     let expiry = clock::format_time(identity.not_after);
     if !is_new {

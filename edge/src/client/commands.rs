@@ -62,7 +62,7 @@ pub(super) fn run(shared: &Shared) {
                 shared,
                 Record {
                     execution,
-                    number,
+                    execution_number: number,
                     step,
                 },
             );

@@ -68,7 +68,8 @@ struct Candidate {
     desired: Object,
     attempts: u8,
     /// Number of rollbacks started for this attempt.
-    returns: u8,
+    #[serde(rename = "returns")]
+    rollbacks: u8,
     is_on_trial: bool,
     failure: Option<String>,
 }
@@ -123,7 +124,7 @@ impl Trials {
         self.write(folder)?;
 
         let path = folder.file(folder::CONFIGURATION);
-        let file = settings.file_with(&confirmed);
+        let file = settings.merged_with(&confirmed);
         folder
             .reserve()
             .retry_on_disk_full(|| files::write_json(&path, &file))
@@ -289,7 +290,7 @@ impl ConfigurationSync<'_> {
                 .map_or(0, |candidate| candidate.attempts)
                 .saturating_add(1),
             desired: desired.clone(),
-            returns: 0,
+            rollbacks: 0,
             is_on_trial: true,
             failure: None,
         });
@@ -372,7 +373,7 @@ impl ConfigurationSync<'_> {
                     (candidate.attempts >= ATTEMPTS_MAX).then(interrupted_twice)
                 },
             };
-            candidate.returns = candidate.returns.saturating_add(1);
+            candidate.rollbacks = candidate.rollbacks.saturating_add(1);
             candidate.failure = candidate.failure.take().or(failure);
 
             let reason = candidate
@@ -395,7 +396,7 @@ impl ConfigurationSync<'_> {
             .trials
             .candidate
             .as_ref()
-            .map_or(0, |candidate| candidate.returns);
+            .map_or(0, |candidate| candidate.rollbacks);
         let desired = folder.desired().unwrap_or_default();
         if rollbacks <= ROLLBACKS_MAX
             && let Err(error) = self.apply(&desired, self.shared.settings.confirm_within)
@@ -422,7 +423,7 @@ impl ConfigurationSync<'_> {
 
     fn write(&self, name: &str, desired: &Object) -> Result<()> {
         let folder = &self.shared.folder;
-        let file = self.shared.access.settings.file_with(desired);
+        let file = self.shared.access.settings.merged_with(desired);
         folder
             .reserve()
             .retry_on_disk_full(|| files::write_json(&folder.file(name), &file))
@@ -452,7 +453,7 @@ fn check_connectivity(shared: &Shared, time_limit: Duration) -> Result<()> {
 
     let result = call_with_timeout(time_limit, move || {
         let response = connection.request(&topic, &body);
-        shadow::optional(response).map_err(|error| error.to_string())?;
+        shadow::none_if_not_found(response).map_err(|error| error.to_string())?;
         let addresses = (broker.host.as_str(), broker.port).to_socket_addrs();
         let mut addresses = addresses.map_err(|error| error.to_string())?;
         let is_open =

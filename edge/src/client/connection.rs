@@ -146,13 +146,13 @@ fn receive(shared: &Shared, topic: &str, payload: &[u8]) {
     if commands::receive(shared, topic, payload) {
         return;
     }
-    let mut due = shadow::due(shared, topic);
+    let mut fetches = shadow::fetches_for_topic(shared, topic);
     if topic.ends_with("/jobs/notify-next") {
-        due.push(PendingFetch::Jobs);
+        fetches.push(PendingFetch::Jobs);
     }
-    if !due.is_empty() {
+    if !fetches.is_empty() {
         shared
             .state
-            .update(|state| state.pending_fetches.extend(due));
+            .update(|state| state.pending_fetches.extend(fetches));
     }
 }

@@ -164,7 +164,7 @@ impl Delivery<'_> {
         let access = &self.shared.access;
         let http = access.http()?;
         let device_path = format!("/api/v1/devices/{}", access.device);
-        let body = list(br#"{"events":["#, entries, b"]}");
+        let body = join_payloads(br#"{"events":["#, entries, b"]}");
         let response = http.send(
             "POST",
             &format!("{device_path}/events"),
@@ -188,11 +188,14 @@ impl Delivery<'_> {
                 .pointer("/errors/0/code")
                 .is_none_or(|code| code != "syntax")
         }) {
-            return response.success().map(drop).map_err(Error::protocol);
+            return response
+                .error_for_status()
+                .map(drop)
+                .map_err(Error::protocol);
         }
 
         // A captive portal also returns 200.
-        let receipt = serde_json::from_slice::<Receipt>(&response.success()?.body).ok();
+        let receipt = serde_json::from_slice::<Receipt>(&response.error_for_status()?.body).ok();
         let receipt = receipt
             .filter(|parsed| parsed.accepted.saturating_add(parsed.errors.len()) == entries.len());
         let receipt = receipt
@@ -221,7 +224,10 @@ impl Delivery<'_> {
             Kind::Telemetry => {
                 let topic = format!("umbel/devices/{}/telemetry", shared.access.device);
                 let single = (entries.len() == 1).then(|| first.payload.clone());
-                connection.publish(&topic, single.unwrap_or_else(|| list(b"[", entries, b"]")))
+                connection.publish(
+                    &topic,
+                    single.unwrap_or_else(|| join_payloads(b"[", entries, b"]")),
+                )
             },
             Kind::Report => {
                 let reported = serde_json::from_slice::<Value>(&first.payload);
@@ -279,7 +285,7 @@ fn is_final(kind: Kind, error: &Error) -> bool {
 }
 
 /// Joins the JSON payloads with commas.
-fn list(prefix: &[u8], entries: &[Entry], suffix: &[u8]) -> Vec<u8> {
+fn join_payloads(prefix: &[u8], entries: &[Entry], suffix: &[u8]) -> Vec<u8> {
     let payloads: Vec<&[u8]> = entries
         .iter()
         .map(|entry| entry.payload.as_slice())

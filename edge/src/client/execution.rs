@@ -115,7 +115,8 @@ fn truncate_text(text: &str) -> String {
 pub(super) struct Record {
     pub(super) execution: Execution,
     /// The attempt number of a job.
-    pub(super) number: Option<u64>,
+    #[serde(rename = "number")]
+    pub(super) execution_number: Option<u64>,
     pub(super) step: Step,
 }
 
@@ -225,7 +226,7 @@ fn begin<P: Protocol>(shared: &Shared, record: &mut Record) -> Option<Result<Out
     }
 
     if is_firmware::<P>(shared, record) {
-        return firmware::execute(shared, &record.execution, record.number).map(Ok);
+        return firmware::execute(shared, &record.execution, record.execution_number).map(Ok);
     }
     let outcome = call(|| P::execute(shared, &record.execution));
     Some(Ok(outcome.unwrap_or_else(Outcome::failed)))

@@ -57,7 +57,7 @@ pub(super) struct FirmwareHandlers {
 /// Progress reports of a job. The server rejects them once the job is canceled or has timed out.
 struct Progress<'a> {
     job: &'a Execution,
-    number: Option<u64>,
+    execution_number: Option<u64>,
     reported_at: Instant,
     is_rejected: bool,
 }
@@ -66,7 +66,7 @@ impl Progress<'_> {
     fn report(&mut self, shared: &Shared, connection: &MqttConnection, step: &str) -> Result<()> {
         let topic = super::jobs::topic(shared, &format!("{}/update", self.job.id));
         let status = shadow::with_token(
-            json!({"status": "IN_PROGRESS", "statusDetails": {"step": step}, "executionNumber": self.number}),
+            json!({"status": "IN_PROGRESS", "statusDetails": {"step": step}, "executionNumber": self.execution_number}),
         );
         let response = connection.request(&topic, &status);
         self.reported_at = Instant::now();
@@ -109,12 +109,16 @@ pub(super) fn report_version(shared: &Shared) {
 }
 
 /// Starts or continues a job. Returns `None` if the client stops before the result is known.
-pub(super) fn execute(shared: &Shared, job: &Execution, number: Option<u64>) -> Option<Outcome> {
+pub(super) fn execute(
+    shared: &Shared,
+    job: &Execution,
+    execution_number: Option<u64>,
+) -> Option<Outcome> {
     let handlers = shared.handlers.firmware.as_ref()?;
     let directory = shared.folder.file(DIRECTORY);
     let mut progress = Progress {
         job,
-        number,
+        execution_number,
         reported_at: Instant::now(),
         is_rejected: false,
     };
@@ -141,7 +145,11 @@ fn update(
     progress: &mut Progress<'_>,
     directory: &Path,
 ) -> Result<String, String> {
-    let Progress { job, number, .. } = *progress;
+    let Progress {
+        job,
+        execution_number,
+        ..
+    } = *progress;
     let mut firmware = Firmware::deserialize(&job.document)
         .map_err(|error| format!("invalid firmware job: {error}"))?;
     if firmware.sha256.len() != 64
@@ -155,7 +163,7 @@ fn update(
 
     firmware.path = directory.join(&firmware.sha256);
     let marker = directory.join("installing.json");
-    let attempt = json!([job.id, number]);
+    let attempt = json!([job.id, execution_number]);
     let was_started = files::read_json(&marker)
         .map_err(|error| error.to_string())?
         .as_ref()
@@ -290,7 +298,7 @@ fn download(shared: &Shared, firmware: &Firmware, progress: &mut Progress<'_>) -
                     },
                     // A missing permission ends the job, and is not retried.
                     result => {
-                        block = block.following(started.elapsed(), shared.settings.timeout);
+                        block = block.next_block(started.elapsed(), shared.settings.timeout);
                         Ok(result)
                     },
                 }
@@ -332,7 +340,7 @@ impl Block {
     }
 
     /// Sizes the next block to arrive well within the timeout. The responses to all other requests wait behind it.
-    fn following(self, elapsed: Duration, timeout: Duration) -> Self {
+    fn next_block(self, elapsed: Duration, timeout: Duration) -> Self {
         let offset = self.offset + self.length;
         let length = if elapsed > timeout / 3 {
             self.length / 2
@@ -433,7 +441,7 @@ mod tests {
             for _ in 0..20 {
                 let elapsed = Duration::from_millis(block.length * 4 / 3 / bytes_per_milli);
                 assert!(elapsed < timeout && block.offset.is_multiple_of(block.length));
-                block = block.following(elapsed, timeout);
+                block = block.next_block(elapsed, timeout);
             }
             assert_eq!(block.length, expected);
         }

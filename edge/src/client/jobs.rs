@@ -48,7 +48,7 @@ fn run_pending(shared: &Shared) -> bool {
         };
 
         // If the server rejects every update of a job, it stays the next job, so back off.
-        let current_job = Some((record.execution.id.clone(), record.number));
+        let current_job = Some((record.execution.id.clone(), record.execution_number));
         if current_job == last_job && !shared.sleep(backoff.next_delay(None)) {
             return false;
         }
@@ -80,7 +80,7 @@ fn record(execution: &Value) -> Option<Record> {
             payload: document.to_string().into_bytes(),
             document,
         },
-        number: execution.get("executionNumber").and_then(Value::as_u64),
+        execution_number: execution.get("executionNumber").and_then(Value::as_u64),
         // A job that is in progress without a local record was started by a run whose state is
         // lost.
         step: if execution.get("status")? == "QUEUED" {
@@ -109,7 +109,7 @@ impl Protocol for Jobs {
         );
 
         // The execution number keeps a repeated failure report from applying to the next attempt.
-        let body = json!({ "status": outcome.status, "statusDetails": details, "executionNumber": record.number });
+        let body = json!({ "status": outcome.status, "statusDetails": details, "executionNumber": record.execution_number });
         let topic = topic(shared, &format!("{}/update", record.execution.id));
         connection.request(&topic, &with_token(body)).map(drop)
     }

@@ -128,7 +128,7 @@ impl Client {
 
     /// Waits until MQTT is connected. On timeout, the error gives the reason.
     pub fn wait_connected(&self, timeout: Duration) -> Result<()> {
-        self.shared.wait_for_link(timeout).map(drop)
+        self.shared.wait_for_connection(timeout).map(drop)
     }
 
     /// Reads a named shadow, or the classic shadow for `None`. The document has `state`, `metadata` and `version`.
@@ -146,7 +146,7 @@ impl Client {
     pub fn delete_shadow(&self, name: Option<&str>) -> Result<()> {
         let connection = self.shared.link()?;
         let result = shadow::send_request(&self.shared, &connection, (name, "delete"), json!({}));
-        shadow::optional(result).map(drop)
+        shadow::none_if_not_found(result).map(drop)
     }
 
     /// Returns the current configuration. This needs no network.

@@ -27,7 +27,7 @@ pub(super) fn run(shared: &Shared) {
     let mut backoff = Backoff::new(RETRY_FIRST, CHECK_INTERVAL);
     let mut clock_saved_at = 0;
     loop {
-        if shared.access.broker.is_some() && shared.wait_for_link(Duration::MAX).is_err() {
+        if shared.access.broker.is_some() && shared.wait_for_connection(Duration::MAX).is_err() {
             return;
         }
 
@@ -212,7 +212,7 @@ fn try_over_https(shared: &Shared, chain: Option<&Chain>) -> Result<()> {
     let path = format!("/api/v1/devices/{}", shared.access.device);
     let response = shared.access.http_with(chain)?.send("GET", &path, None)?;
     if response.status != 404 {
-        response.success()?;
+        response.error_for_status()?;
     }
     Ok(())
 }

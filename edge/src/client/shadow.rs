@@ -31,7 +31,7 @@ pub(super) fn filters(shared: &Shared) -> Vec<String> {
 }
 
 /// Returns the work that a message on this topic triggers.
-pub(super) fn due(shared: &Shared, topic: &str) -> Vec<PendingFetch> {
+pub(super) fn fetches_for_topic(shared: &Shared, topic: &str) -> Vec<PendingFetch> {
     let is_delta_of = |name| topic == delta_topic(shared, name);
     let has_handler = shared
         .handlers
@@ -80,7 +80,7 @@ pub(super) fn get(
     connection: &MqttConnection,
     name: Option<&str>,
 ) -> Result<Option<Value>> {
-    optional(send_request(shared, connection, (name, "get"), json!({})))
+    none_if_not_found(send_request(shared, connection, (name, "get"), json!({})))
 }
 
 pub(super) fn update(
@@ -116,7 +116,7 @@ pub(super) fn request(
 }
 
 /// Converts "not found" to `None`.
-pub(super) fn optional(response: Result<Value>) -> Result<Option<Value>> {
+pub(super) fn none_if_not_found(response: Result<Value>) -> Result<Option<Value>> {
     match response {
         Err(error) if error.status() == Some(404) => Ok(None),
         response => response.map(Some),

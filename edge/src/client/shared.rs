@@ -85,10 +85,10 @@ impl Shared {
 
     /// Returns the open connection.
     pub(super) fn link(&self) -> Result<Arc<MqttConnection>> {
-        self.wait_for_link(Duration::ZERO)
+        self.wait_for_connection(Duration::ZERO)
     }
 
-    pub(super) fn wait_for_link(&self, timeout: Duration) -> Result<Arc<MqttConnection>> {
+    pub(super) fn wait_for_connection(&self, timeout: Duration) -> Result<Arc<MqttConnection>> {
         let not_connected = |reason: &str| Error::NotConnected {
             reason: reason.to_owned(),
         };
@@ -145,7 +145,7 @@ impl Shared {
     ) -> Option<Result<T>> {
         let mut backoff = self.settings.backoff;
         loop {
-            let connection = self.wait_for_link(Duration::MAX).ok()?;
+            let connection = self.wait_for_connection(Duration::MAX).ok()?;
             match work(&connection) {
                 Err(error) if error.is_transient() || matches!(error, Error::Denied { .. }) => {
                     tracing::debug!(%error, "trying again");
@@ -178,12 +178,12 @@ impl Shared {
     }
 
     pub(super) fn stop(&self) {
-        let link = self.state.update(|state| {
+        let connection = self.state.update(|state| {
             state.is_stopping = true;
             state.connection.take()
         });
-        if let Some(link) = link {
-            link.close();
+        if let Some(connection) = connection {
+            connection.close();
         }
         self.access.abort_requests();
     }

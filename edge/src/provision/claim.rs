@@ -43,7 +43,7 @@ impl Claim<'_> {
     /// Renews the certificate of a registered device, which can safely start over at any time.
     pub(crate) fn renew(&self) -> Result<Grant> {
         self.subscribe()?;
-        self.redeem(&self.create()?)
+        self.redeem(&self.create_ticket()?)
     }
 
     /// Provisions a new device. `name_of` connects with a certificate and returns the device ID that the server assigns.
@@ -68,7 +68,7 @@ impl Claim<'_> {
         }
 
         tickets.truncate(TICKETS_MAX - 1);
-        tickets.insert(0, self.create()?);
+        tickets.insert(0, self.create_ticket()?);
         files::write_json(file, &tickets)?;
 
         let result = self.redeem(&tickets.remove(0));
@@ -95,7 +95,7 @@ impl Claim<'_> {
             .subscribe(&[response_topics(CREATE), response_topics(&self.topic())].concat())
     }
 
-    fn create(&self) -> Result<Ticket> {
+    fn create_ticket(&self) -> Result<Ticket> {
         let csr = self.key.csr_pem(self.device.unwrap_or("device"))?;
         let response = self
             .connection

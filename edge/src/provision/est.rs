@@ -38,13 +38,13 @@ pub(crate) fn request_certificate(
 }
 
 fn certificates(response: Response) -> Result<Vec<Der>> {
-    let der = decode_base64(&String::from_utf8_lossy(&response.success()?.body));
-    let certificates = der.and_then(|der| signed_data(&der).ok());
+    let der = decode_base64(&String::from_utf8_lossy(&response.error_for_status()?.body));
+    let certificates = der.and_then(|der| parse_signed_data(&der).ok());
     certificates.ok_or_else(|| Error::protocol("it is not PKCS #7 in base64"))
 }
 
 /// Extracts the certificates from a `SignedData` (RFC 5652, section 5.1).
-fn signed_data(der: &[u8]) -> ASN1Result<Vec<Der>> {
+fn parse_signed_data(der: &[u8]) -> ASN1Result<Vec<Der>> {
     yasna::parse_ber(der, |content| {
         content.read_sequence(|content| {
             content.next().read_oid()?;

@@ -184,11 +184,11 @@ impl Provisioning {
     /// Runs the remaining provisioning steps. A provisioned directory keeps its certificate, server and CAs, unless
     /// [`again`](Self::again) is set.
     pub fn run(&self) -> Result<Identity> {
-        self.complete().map(|(identity, _)| identity)
+        self.provision_if_needed().map(|(identity, _)| identity)
     }
 
     /// Like `run`, and also returns whether it provisioned the device.
-    pub(crate) fn complete(&self) -> Result<(Identity, bool)> {
+    pub(crate) fn provision_if_needed(&self) -> Result<(Identity, bool)> {
         if let Some(device) = &self.device {
             check_name("the device id", device)?;
         }
@@ -233,7 +233,7 @@ impl Provisioning {
 
         Ok(Route {
             server,
-            broker: broker.ok_or_else(|| missing("the server"))?,
+            broker: broker.ok_or_else(|| missing_setting("the server"))?,
             trust: Trust {
                 has_system_cas: cas.is_none(),
                 cas: cas.unwrap_or_default(),
@@ -276,7 +276,7 @@ impl Provisioning {
         let secret = self.secret.as_ref();
         let key_file = self.folder.file(folder::KEY);
         let device = self.device.as_deref();
-        let required_device = || device.ok_or_else(|| missing("the device id"));
+        let required_device = || device.ok_or_else(|| missing_setting("the device id"));
 
         match &self.method.0 {
             ProvisioningMethod::Register(credential) => {
@@ -314,7 +314,7 @@ impl Provisioning {
             ProvisioningMethod::Certificate(files) => {
                 let (chain, key) = files.read(secret)?;
                 let device = device.or(chain.common_name.as_deref());
-                let device = device.ok_or_else(|| missing("the device id"))?;
+                let device = device.ok_or_else(|| missing_setting("the device id"))?;
                 check_name("the device id", device)?;
                 key.write(&key_file, secret)?;
                 Grant::new(device, &key, chain.certificates.clone())
@@ -323,7 +323,10 @@ impl Provisioning {
     }
 
     fn http(&self, route: &Route, credential: &Credential) -> Result<Http> {
-        let server = route.server.as_ref().ok_or_else(|| missing("the server"))?;
+        let server = route
+            .server
+            .as_ref()
+            .ok_or_else(|| missing_setting("the server"))?;
         let client_with = |tls| Http::new(server, tls, &route.clock, TIMEOUT);
         match credential {
             Credential::Token(token) => {
@@ -382,7 +385,10 @@ impl Provisioning {
         if !grant.cas.is_empty() {
             certificate::write(&file(folder::CA_CHAIN), &grant.cas)?;
         }
-        files::write_json(&file(folder::CONFIGURATION), &settings.file_with(&desired))?;
+        files::write_json(
+            &file(folder::CONFIGURATION),
+            &settings.merged_with(&desired),
+        )?;
         self.folder.back_up_settings(&settings)?;
         files::remove(&file(folder::NEXT_CERTIFICATE))?;
         certificate::write(&file(folder::CERTIFICATE), &grant.chain.certificates)?;
@@ -390,7 +396,7 @@ impl Provisioning {
     }
 }
 
-fn missing(setting: &str) -> Error {
+fn missing_setting(setting: &str) -> Error {
     Error::invalid(setting, "it is required")
 }
 

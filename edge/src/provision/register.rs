@@ -26,7 +26,7 @@ pub(crate) fn request_certificate(
     let body = Value::Object(body).to_string();
     let body = Some((JSON, body.as_bytes()));
     let response = http.send("POST", "/api/v1/devices/register", body)?;
-    let response = response.success()?.json()?;
+    let response = response.error_for_status()?.json()?;
 
     let read_certificates = |pointer| {
         let text = response.pointer(pointer).and_then(Value::as_str);

@@ -192,8 +192,8 @@ impl Queue {
             ledger.rejected += 1;
 
             let bytes_max = (ledger.limits.max_bytes / 8).saturating_sub(row.bytes());
-            while (ledger.dead >= DEAD_LETTERS_MAX || ledger.dead_bytes > bytes_max)
-                && let Some(oldest) = oldest_dead(db)?
+            while (ledger.dead_letters >= DEAD_LETTERS_MAX || ledger.dead_bytes > bytes_max)
+                && let Some(oldest) = oldest_dead_letter(db)?
             {
                 ledger.delete(db, &oldest)?;
             }
@@ -209,7 +209,7 @@ impl Queue {
             self.transact(|db, _| Ok(lane(db, Some(DEAD_LETTER_LANE), (usize::MAX, usize::MAX))?))?;
         let letters = rows.into_iter().map(|mut row| DeadLetter {
             reason: row.reason.take().unwrap_or_default(),
-            entry: row.entry(now),
+            entry: row.into_entry(now),
         });
         Ok(letters.collect())
     }
@@ -253,7 +253,7 @@ impl Queue {
         let is_disk_full = !self.has_room(0);
         self.transact(|db, ledger| {
             let oldest = Row::first(db, OLDEST)?;
-            let age = oldest.map(|row| row.queued.age(now, ledger.credible_age()));
+            let age = oldest.map(|row| row.queued_at.age(now, ledger.max_plausible_age()));
 
             Ok(QueueStats {
                 items: ledger.items,
@@ -261,7 +261,7 @@ impl Queue {
                 oldest_age_seconds: age.map(|age| clock::duration(age).as_secs()),
                 delivered: ledger.delivered,
                 rejected: ledger.rejected,
-                dead_letters: ledger.dead,
+                dead_letters: ledger.dead_letters,
                 dropped_full: ledger.dropped_full,
                 dropped_old: ledger.dropped_old,
                 dropped_damaged: ledger.dropped_damaged,
@@ -314,7 +314,7 @@ impl Queue {
             }
 
             let dropped_before = ledger.dropped_full;
-            while ledger.is_over() {
+            while ledger.exceeds_limits() {
                 if ledger.limits.overflow == Overflow::RefuseNew {
                     return Err(Error::QueueFull {}.into());
                 }
@@ -349,7 +349,7 @@ impl Queue {
             }
             Ok(rows)
         })?;
-        Ok(rows.into_iter().map(|row| row.entry(now)).collect())
+        Ok(rows.into_iter().map(|row| row.into_entry(now)).collect())
     }
 
     fn expire(&self, now: Moment) -> Result<()> {
@@ -361,7 +361,8 @@ impl Queue {
 
                 let mut dropped = 0;
                 while dropped < EXPIRY_BATCH_SIZE
-                    && let Some(row) = Row::first(db, OLDEST)?.filter(|row| ledger.is_old(row, now))
+                    && let Some(row) =
+                        Row::first(db, OLDEST)?.filter(|row| ledger.is_expired(row, now))
                 {
                     ledger.delete(db, &row)?;
                     dropped += 1;
@@ -382,7 +383,7 @@ impl Queue {
     fn empty_dead_letters(&self, is_retry: bool) -> Result<u64> {
         self.transact(|db, ledger| {
             let mut count = 0;
-            while let Some(mut row) = oldest_dead(db)? {
+            while let Some(mut row) = oldest_dead_letter(db)? {
                 ledger.delete(db, &row)?;
                 if is_retry {
                     row.reason = None;
@@ -442,7 +443,7 @@ fn lane(
     Ok(rows)
 }
 
-fn oldest_dead(db: &Connection) -> rusqlite::Result<Option<Row>> {
+fn oldest_dead_letter(db: &Connection) -> rusqlite::Result<Option<Row>> {
     Row::first(
         db,
         &format!("WHERE lane = {DEAD_LETTER_LANE} ORDER BY position"),

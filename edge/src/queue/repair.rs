@@ -68,7 +68,7 @@ pub(super) fn finish(path: &Path) -> Result<(), StoreError> {
         format: FORMAT,
         items: 0,
         bytes: 0,
-        dead: 0,
+        dead_letters: 0,
         dead_bytes: 0,
         repairs: old_ledger.repairs + 1,
         ..old_ledger.clone()
@@ -77,7 +77,7 @@ pub(super) fn finish(path: &Path) -> Result<(), StoreError> {
     let mut new_db = connect(path)?;
     let transaction = new_db.transaction()?;
     if let Some(old_db) = old_db {
-        copy(&old_db, &mut |row| ledger.insert(&transaction, row))?;
+        copy_readable_rows(&old_db, &mut |row| ledger.insert(&transaction, row))?;
     }
     let saved = ledger.items;
     let lost = old_ledger.items.saturating_sub(ledger.items);
@@ -121,16 +121,16 @@ fn graft_first_page(empty: &Path, damaged: &Path) -> Result<()> {
 type Keep<'a> = dyn FnMut(&Row) -> rusqlite::Result<()> + 'a;
 
 /// Reads forward to a damaged page, skips ahead in growing steps until reads succeed, and then reads backward to the damage.
-fn copy(old: &Connection, on_row: &mut Keep<'_>) -> rusqlite::Result<()> {
+fn copy_readable_rows(old_db: &Connection, on_row: &mut Keep<'_>) -> rusqlite::Result<()> {
     const FORWARD: &str = "SELECT * FROM queue_items WHERE position > ? ORDER BY position";
     const BACK: &str = "SELECT * FROM queue_items WHERE position <= ? ORDER BY position DESC";
 
     let mut from = 0_i64;
     let mut jump = 1_i64;
     loop {
-        let (last, is_end) = scan(old, FORWARD, from, on_row)?;
+        let (last, is_end) = scan(old_db, FORWARD, from, on_row)?;
         if from > 0 && (last.is_some() || is_end) {
-            scan(old, BACK, from, on_row)?;
+            scan(old_db, BACK, from, on_row)?;
         }
 
         if let Some(last) = last.filter(|last| *last > from) {
@@ -146,12 +146,12 @@ fn copy(old: &Connection, on_row: &mut Keep<'_>) -> rusqlite::Result<()> {
 
 /// Keeps the valid rows of a query. Returns the last row's position, and whether the query completed.
 fn scan(
-    old: &Connection,
+    old_db: &Connection,
     sql: &str,
     from: i64,
     on_row: &mut Keep<'_>,
 ) -> rusqlite::Result<(Option<i64>, bool)> {
-    let Ok(mut query) = old.prepare_cached(sql) else {
+    let Ok(mut query) = old_db.prepare_cached(sql) else {
         return Ok((None, true));
     };
 

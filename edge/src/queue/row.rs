@@ -55,7 +55,7 @@ impl Moment {
     }
 
     /// Returns this time by the wall clock of `now`, which may have been adjusted since.
-    fn seen_from(self, now: Self) -> i64 {
+    fn corrected_time(self, now: Self) -> i64 {
         let corrected = now.at - (now.uptime - self.uptime);
         let was_wrong = self.boot == now.boot && (corrected - self.at).abs() >= TOLERANCE;
         if was_wrong { corrected } else { self.at }
@@ -63,13 +63,13 @@ impl Moment {
 
     /// Estimates the age for display. It is never used to drop items. A wall clock age above
     /// `credible_age` is ignored.
-    pub(super) fn age(self, now: Self, credible_age: i64) -> i64 {
+    pub(super) fn age(self, now: Self, max_plausible_age: i64) -> i64 {
         if self.boot == now.boot {
             return now.uptime - self.uptime;
         }
         let wall_age = now.at - self.at;
-        let is_credible = self.at >= EARLIEST_VALID_TIME && wall_age <= credible_age;
-        now.uptime.max(if is_credible { wall_age } else { 0 })
+        let is_plausible = self.at >= EARLIEST_VALID_TIME && wall_age <= max_plausible_age;
+        now.uptime.max(if is_plausible { wall_age } else { 0 })
     }
 }
 
@@ -81,7 +81,8 @@ pub(super) struct Ledger {
     pub(super) limits: Limits,
     pub(super) items: u64,
     pub(super) bytes: u64,
-    pub(super) dead: u64,
+    #[serde(rename = "dead")]
+    pub(super) dead_letters: u64,
     pub(super) dead_bytes: u64,
     pub(super) delivered: u64,
     pub(super) rejected: u64,
@@ -108,7 +109,7 @@ impl Ledger {
     }
 
     /// Returns the maximum plausible age by the wall clock.
-    pub(super) fn credible_age(&self) -> i64 {
+    pub(super) fn max_plausible_age(&self) -> i64 {
         let max_age = self.limits.max_age.map_or(0, clock::millis);
         max_age.saturating_add(365 * DAY)
     }
@@ -117,17 +118,18 @@ impl Ledger {
     pub(super) fn count_time(&mut self, first: &Row, now: Moment) {
         if let Some(max_age) = self.limits.max_age {
             let positions = (first.position, self.last_position);
-            self.lifetime.count(now, positions, clock::millis(max_age));
+            self.lifetime
+                .advance(now, positions, clock::millis(max_age));
         }
     }
 
-    pub(super) fn is_old(&self, row: &Row, now: Moment) -> bool {
-        let age = self.lifetime.waited(row.position, row.queued, now);
+    pub(super) fn is_expired(&self, row: &Row, now: Moment) -> bool {
+        let age = self.lifetime.row_age(row.position, row.queued_at, now);
         let max_age = self.limits.max_age;
         max_age.is_some_and(|max_age| age > clock::millis(max_age))
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn exceeds_limits(&self) -> bool {
         let Limits {
             max_bytes,
             max_items,
@@ -137,7 +139,7 @@ impl Ledger {
     }
 
     pub(super) fn insert(&mut self, db: &Connection, row: &Row) -> rusqlite::Result<()> {
-        let Moment { at, boot, uptime } = row.queued;
+        let Moment { at, boot, uptime } = row.queued_at;
         let lane = Lane::for_kind(row.kind) as u8;
         let lane = if row.reason.is_some() {
             DEAD_LETTER_LANE
@@ -182,7 +184,7 @@ impl Ledger {
 
     fn totals(&mut self, row: &Row) -> (&mut u64, &mut u64) {
         if row.reason.is_some() {
-            (&mut self.dead, &mut self.dead_bytes)
+            (&mut self.dead_letters, &mut self.dead_bytes)
         } else {
             (&mut self.items, &mut self.bytes)
         }
@@ -198,7 +200,7 @@ pub(super) struct Row {
     pub(super) id: String,
     pub(super) kind: Kind,
     topic: Option<String>,
-    pub(super) queued: Moment,
+    pub(super) queued_at: Moment,
     payload: Vec<u8>,
 }
 
@@ -213,7 +215,7 @@ impl Row {
             id: item.id.clone().unwrap_or_else(generate_id),
             kind: item.kind,
             topic: item.topic.clone(),
-            queued: now,
+            queued_at: now,
             payload: item.payload.clone(),
         }
     }
@@ -227,7 +229,7 @@ impl Row {
             kind: Kind::from_code(columns.get(4)?)
                 .ok_or_else(|| corruption_error("an item has an unknown kind"))?,
             topic: columns.get(5)?,
-            queued: Moment {
+            queued_at: Moment {
                 at: columns.get(6)?,
                 boot: columns.get(7)?,
                 uptime: columns.get(8)?,
@@ -261,8 +263,8 @@ impl Row {
         (self.payload.len() + self.id.len() + topic + ROW_BYTES) as u64
     }
 
-    pub(super) fn entry(self, now: Moment) -> Entry {
-        let queued_at = self.queued.seen_from(now);
+    pub(super) fn into_entry(self, now: Moment) -> Entry {
+        let queued_at = self.queued_at.corrected_time(now);
         Entry {
             payload: self.kind.stamp(self.payload, &self.id, queued_at),
             id: self.id,
@@ -275,7 +277,7 @@ impl Row {
 
     fn crc(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
-        let Moment { at, boot, uptime } = self.queued;
+        let Moment { at, boot, uptime } = self.queued_at;
         for number in [self.position, self.kind.code().into(), at, boot, uptime] {
             hasher.update(&number.to_le_bytes());
         }

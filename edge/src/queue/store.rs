@@ -100,7 +100,7 @@ impl Store {
     ) -> Result<T> {
         let mut outcome = self.run_once(work);
         if let Err(StoreError::Sqlite(error)) = &outcome
-            && is_damage(error)
+            && is_corruption(error)
         {
             tracing::error!(path = %self.path.display(), %error, "the queue file is damaged; repairing it");
             self.connection = None;
@@ -110,7 +110,7 @@ impl Store {
 
         let outcome = outcome.map_err(|store_error| match store_error {
             StoreError::Other(error) => error,
-            StoreError::Sqlite(error) => self.failed(&error),
+            StoreError::Sqlite(error) => self.handle_error(&error),
         });
         if matches!(outcome, Err(Error::DiskFull { .. }))
             && self.connection.is_none()
@@ -177,7 +177,7 @@ impl Store {
         commit(db, &self.path, work)
     }
 
-    fn failed(&mut self, error: &rusqlite::Error) -> Error {
+    fn handle_error(&mut self, error: &rusqlite::Error) -> Error {
         let path = self.path.clone();
         let code = error.sqlite_error().map(|error| error.extended_code.get());
         if matches!(code, Some(ffi::SQLITE_FULL | ffi::SQLITE_IOERR_SHMSIZE)) {
@@ -247,7 +247,7 @@ pub(super) fn connect(path: &Path) -> Result<Connection, StoreError> {
 }
 
 /// Whether an error means corruption. The SQL statements are valid, so the file causes any error that is not a system error.
-pub(super) fn is_damage(error: &rusqlite::Error) -> bool {
+pub(super) fn is_corruption(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code().is_none_or(|code| {
         matches!(
             code,

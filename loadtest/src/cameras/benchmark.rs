@@ -40,8 +40,10 @@ struct Report {
     /// Peak in each interval.
     resident_mb: Vec<u64>,
     media_mb: Vec<u64>,
-    without: Latencies,
-    with: Latencies,
+    #[serde(rename = "without")]
+    baseline: Latencies,
+    #[serde(rename = "with")]
+    under_load: Latencies,
 }
 
 /// Median and 99th percentile, in milliseconds.
@@ -77,13 +79,13 @@ pub(super) async fn run(args: &CamerasArgs) -> Result<()> {
     }
 
     let duration = args.duration.unwrap_or(DURATION);
-    let baseline = latencies(mqtt, duration / PARTS).await?;
+    let baseline = measure_latencies(mqtt, duration / PARTS).await?;
 
     let usage_before = usage(node.id())?;
     fleet.is_active.store(true, Relaxed);
     let media = node_dir.join("data/state/media");
     let (under_load, peaks) = tokio::try_join!(
-        latencies(mqtt, duration),
+        measure_latencies(mqtt, duration),
         peaks(node.id(), &media, duration)
     )?;
     let (resident_mb, media_mb) = peaks.into_iter().unzip();
@@ -98,8 +100,8 @@ pub(super) async fn run(args: &CamerasArgs) -> Result<()> {
             .div_duration_f64(duration),
         resident_mb,
         media_mb,
-        without: baseline,
-        with: under_load,
+        baseline,
+        under_load,
     };
 
     report.print();
@@ -123,8 +125,8 @@ impl Report {
             cores,
             resident_mb,
             media_mb,
-            without: baseline,
-            with: under_load,
+            baseline,
+            under_load,
             ..
         } = self;
 
@@ -184,7 +186,7 @@ fn directory_size(folder: &Path) -> u64 {
     sizes.sum()
 }
 
-async fn latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
+async fn measure_latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
     let shadow = "$aws/things/probe/shadow/update";
     let accepted = format!("{shadow}/accepted");
     let (message_ms, shadow_ms) = tokio::try_join!(

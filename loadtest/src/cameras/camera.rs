@@ -150,7 +150,7 @@ impl Camera {
             match result {
                 Ok(()) => sleep(REBOOT_DURATION).await,
                 Err(error) => {
-                    self.failed(&error);
+                    self.record_failure(&error);
                     sleep(backoff.after_failure()).await;
                 },
             }
@@ -290,7 +290,7 @@ impl Camera {
                 self.fleet.recordings.fetch_add(1, Relaxed);
                 self.log(&format!("uploaded {kind} {}", activity.id));
             },
-            Err(error) => self.failed(&error),
+            Err(error) => self.record_failure(&error),
         }
         activity
     }
@@ -335,7 +335,7 @@ impl Camera {
         }
     }
 
-    fn failed(&self, error: &anyhow::Error) {
+    fn record_failure(&self, error: &anyhow::Error) {
         let earlier_failures = self.fleet.failures.fetch_add(1, Relaxed);
         if self.fleet.is_verbose || earlier_failures < 10 {
             eprintln!("camera {}: {error:#}", self.number + 1);

@@ -78,8 +78,10 @@ struct ConfigureReport {
 #[derive(Serialize)]
 struct VersionResult {
     seconds: f64,
-    a_second: f64,
-    meanwhile: Heartbeats,
+    #[serde(rename = "a_second")]
+    per_second: f64,
+    #[serde(rename = "meanwhile")]
+    heartbeats: Heartbeats,
 }
 
 #[derive(Serialize)]
@@ -141,8 +143,8 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         println!("  all have reported it after {seconds:.1} s: {per_second:.0} devices/s");
         versions.push(VersionResult {
             seconds,
-            a_second: per_second,
-            meanwhile: heartbeats,
+            per_second,
+            heartbeats,
         });
     }
 

@@ -60,7 +60,8 @@ pub(crate) struct CrossArgs {
 #[derive(Serialize)]
 struct CrossResult {
     subscriber: &'static str,
-    offered: Option<u32>,
+    #[serde(rename = "offered")]
+    offered_rate: Option<u32>,
     messages_per_second: f64,
     latency: Summary,
     /// Sum over all nodes, minus their idle usage.
@@ -129,7 +130,7 @@ fn print(result: &CrossResult) {
         "{:<12} {:>9} {:>11.0} {:>9.2} {:>9.2} {:>9.2} {:>15.1}",
         result.subscriber,
         result
-            .offered
+            .offered_rate
             .map_or_else(|| "flat out".to_owned(), |rate| rate.to_string()),
         result.messages_per_second,
         result.latency.p50_ms,
@@ -213,7 +214,7 @@ impl Tally {
                 let mut due = started_at + interval.unwrap_or_default().mul_f64(n as f64 / count);
                 while due < started_at + duration {
                     sleep_until(due.into()).await;
-                    latencies.record(pair.pass(&payload).await? - due);
+                    latencies.record(pair.deliver_message(&payload).await? - due);
                     due = interval.map_or_else(Instant::now, |interval| due + interval);
                 }
                 anyhow::Ok(pair)
@@ -236,7 +237,7 @@ impl Tally {
         let messages = latency.count.max(1) as f64;
         CrossResult {
             subscriber,
-            offered: self.offered_rate,
+            offered_rate: self.offered_rate,
             messages_per_second: latency.count as f64 / seconds,
             latency,
             cpu_micros_per_message: (self.cpu.as_secs_f64() - idle_cores * seconds) * 1e6
@@ -247,7 +248,7 @@ impl Tally {
 
 impl Pair {
     /// Publishes a message and returns its arrival time.
-    async fn pass(&mut self, payload: &[u8]) -> Result<Instant> {
+    async fn deliver_message(&mut self, payload: &[u8]) -> Result<Instant> {
         let (acknowledged, arrival) = tokio::join!(
             self.publisher.publish_acknowledged(&self.topic, payload),
             timeout(RESPONSE_TIMEOUT, receive_message(&mut self.subscriber)),

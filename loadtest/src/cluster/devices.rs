@@ -82,7 +82,8 @@ pub(super) struct State {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Report {
     /// Reconnect time of each device, in milliseconds since the mark.
-    pub(super) back: Vec<u64>,
+    #[serde(rename = "back")]
+    pub(super) reconnect_ms: Vec<u64>,
     /// Failures to connect and losses, by their text.
     pub(super) failures: BTreeMap<String, u64>,
 }
@@ -145,15 +146,15 @@ impl Fleet {
     }
 
     fn report(&self) -> Report {
-        let mark = *self.marked_at.lock().expect("the lock is not poisoned");
-        let since_mark = |time: &Instant| time.saturating_duration_since(mark).as_millis();
+        let marked_at = *self.marked_at.lock().expect("the lock is not poisoned");
+        let since_mark = |time: &Instant| time.saturating_duration_since(marked_at).as_millis();
         let reconnect_times = self
             .reconnect_times
             .lock()
             .expect("the lock is not poisoned");
         let failures = self.failures.lock().expect("the lock is not poisoned");
         Report {
-            back: reconnect_times
+            reconnect_ms: reconnect_times
                 .iter()
                 .map(|time| u64::try_from(since_mark(time)).unwrap_or(u64::MAX))
                 .collect(),
@@ -162,12 +163,12 @@ impl Fleet {
     }
 
     /// Runs one device, reconnecting after failures.
-    async fn run_device(&self, n: usize) {
+    async fn run_device(&self, index: usize) {
         let mut backoff = Backoff::new();
         let mut server = self.args.server;
         let mut was_lost = false;
         loop {
-            match self.connect(n, server, was_lost).await {
+            match self.connect(index, server, was_lost).await {
                 Ok(client) => {
                     backoff.succeeded();
                     if was_lost {
@@ -183,9 +184,9 @@ impl Fleet {
                     self.open_connections.fetch_sub(1, Ordering::Relaxed);
                     self.lost_connections.fetch_add(1, Ordering::Relaxed);
                     was_lost = true;
-                    self.fail(&cause);
+                    self.record_failure(&cause);
                 },
-                Err(error) => self.fail(&error),
+                Err(error) => self.record_failure(&error),
             }
 
             sleep(backoff.after_failure()).await;
@@ -196,15 +197,15 @@ impl Fleet {
         }
     }
 
-    async fn connect(&self, n: usize, server: SocketAddr, was_lost: bool) -> Result<Client> {
-        let id = format!("{}{n:05}", self.args.prefix);
+    async fn connect(&self, index: usize, server: SocketAddr, was_lost: bool) -> Result<Client> {
+        let id = format!("{}{index:05}", self.args.prefix);
         let target = Target {
             address: server,
             tls: None,
         };
 
         // Give each device its own source address, to stay below the per-address limit.
-        let [.., high, low] = u32::try_from(n).unwrap_or_default().to_be_bytes();
+        let [.., high, low] = u32::try_from(index).unwrap_or_default().to_be_bytes();
         let source = SocketAddr::from((Ipv4Addr::new(127, self.args.source, high, low), 0));
         let keep_alive = Duration::from_secs(self.args.keep_alive);
         let will = LastWill::new(format!("{WILLS}/{id}"), "gone", QoS::AtLeastOnce, false);
@@ -240,7 +241,7 @@ impl Fleet {
         }
     }
 
-    fn fail(&self, error: &anyhow::Error) {
+    fn record_failure(&self, error: &anyhow::Error) {
         let mut failures = self.failures.lock().expect("the lock is not poisoned");
         let text = error.root_cause().to_string();
         let is_tracked = failures.contains_key(&text) || failures.len() < FAILURES_MAX;

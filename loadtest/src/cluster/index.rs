@@ -53,7 +53,8 @@ pub(crate) struct IndexArgs {
 struct IndexReport {
     devices: usize,
     /// As reported by the nodes. Excludes the IDs, which the device tables hold anyway.
-    index_bytes_each: f64,
+    #[serde(rename = "index_bytes_each")]
+    index_bytes_per_device: f64,
     latencies: BTreeMap<&'static str, Summary>,
     /// From the start of all nodes, after they were killed, until every device is counted again.
     start_seconds: f64,
@@ -77,14 +78,14 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     register(&nodes, devices).await?;
     sleep(Duration::from_secs(args.rest_seconds)).await;
 
-    let index_bytes_each = nodes.counter("umbel_fleet_index_bytes").await? / devices as f64;
+    let index_bytes_per_device = nodes.counter("umbel_fleet_index_bytes").await? / devices as f64;
     let resident: Vec<_> = nodes
         .usage()?
         .iter()
         .map(|usage| usage.resident >> 20)
         .collect();
     println!(
-        "index: {index_bytes_each:.0} bytes a device, without its id; the nodes have {resident:?} MiB"
+        "index: {index_bytes_per_device:.0} bytes a device, without its id; the nodes have {resident:?} MiB"
     );
 
     let mut latencies = measure_queries(&nodes, devices, args.requests).await?;
@@ -111,23 +112,23 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
         load_before,
         IndexReport {
             devices,
-            index_bytes_each,
+            index_bytes_per_device,
             latencies,
             start_seconds,
         },
     )
 }
 
-fn id(n: usize) -> String {
-    format!("device-{n:013}")
+fn device_id(index: usize) -> String {
+    format!("device-{index:013}")
 }
 
-fn path(n: usize) -> String {
-    format!("devices/{}", id(n))
+fn device_path(index: usize) -> String {
+    format!("devices/{}", device_id(index))
 }
 
-fn position(n: usize) -> Value {
-    let fraction = |irrational: f64| (n as f64 * irrational).fract();
+fn position(index: usize) -> Value {
+    let fraction = |irrational: f64| (index as f64 * irrational).fract();
     json!({"lat": fraction(std::f64::consts::SQRT_2) * 130.0 - 60.0, "lng": fraction(std::f64::consts::E) * 360.0 - 180.0})
 }
 
@@ -193,7 +194,7 @@ async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
                     "attributes": {"model": format!("x{}", 200 + n % 23), "batch": (n % 14).to_string()},
                 });
 
-                api.send("PUT", &path(n), &body.to_string()).await?;
+                api.send("PUT", &device_path(n), &body.to_string()).await?;
                 if n > 0 && n.is_multiple_of(100_000) {
                     println!("about {n} registered after {:.0?}", started_at.elapsed());
                 }
@@ -259,7 +260,7 @@ async fn measure_queries(
 
         let change = json!({"tags": {"round": round.to_string()}});
         let sent_at = Instant::now();
-        api.send("PATCH", &path(round % devices), &change.to_string())
+        api.send("PATCH", &device_path(round % devices), &change.to_string())
             .await?;
         other_api
             .wait_for_count(&format!("tags.round:{round}"), 1, Duration::from_millis(1))

@@ -41,30 +41,37 @@ pub(crate) struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn launcher(&self, n: usize, links: &[String], configure: Configure<'_>) -> Result<Launcher> {
-        let folder = self.folder.join(format!("node-{n}"));
+    fn launcher(
+        &self,
+        index: usize,
+        cluster_addresses: &[String],
+        configure: Configure<'_>,
+    ) -> Result<Launcher> {
+        let folder = self.folder.join(format!("node-{index}"));
         fs::create_dir(&folder)?;
-        let link = links.get(n).context("no such node")?;
-        let others = links.iter().filter(|other| *other != link);
+        let own_address = cluster_addresses.get(index).context("no such node")?;
+        let others = cluster_addresses
+            .iter()
+            .filter(|other| *other != own_address);
         let config = ClusterNode {
             data: &folder.join("data"),
-            link,
+            link: own_address,
             seeds: &others.cloned().collect::<Vec<_>>(),
-            n,
+            n: index,
             shards: self.shards,
         };
 
         let roles = if self.gateways == 0 {
             ""
-        } else if n < self.nodes {
+        } else if index < self.nodes {
             "roles = [\"voter\", \"shards\"]\n"
         } else {
             "roles = [\"gateway\"]\n"
         };
-        self.tuned_launcher(n, &folder, &configure(config.config() + roles)?)
+        self.tuned_launcher(index, &folder, &configure(config.config() + roles)?)
     }
 
-    fn tuned_launcher(&self, n: usize, folder: &Path, config: &str) -> Result<Launcher> {
+    fn tuned_launcher(&self, index: usize, folder: &Path, config: &str) -> Result<Launcher> {
         let launcher = Launcher::new(self.umbel, folder, config)?;
         if self.gateways > 0 && !scheduling::is_oversubscribed(self.gateways) {
             return Ok(launcher);
@@ -72,7 +79,7 @@ impl Plan<'_> {
 
         let variables = if self.gateways == 0 {
             &[]
-        } else if n < self.nodes {
+        } else if index < self.nodes {
             scheduling::OWNER_ENV
         } else {
             scheduling::GATEWAY_ENV
@@ -127,16 +134,16 @@ impl Nodes {
 
     async fn start_cluster(plan: &Plan<'_>, configure: Configure<'_>) -> Result<Self> {
         let total = plan.nodes + plan.gateways;
-        let links = (0..total).map(|_| link_address(None));
-        let links: Vec<String> = links.collect();
+        let cluster_addresses = (0..total).map(|_| link_address(None));
+        let cluster_addresses: Vec<String> = cluster_addresses.collect();
         let mut cluster = Self {
             nodes: Vec::new(),
             shards: plan.shards,
         };
 
         for n in 0..plan.nodes {
-            let launcher = plan.launcher(n, &links, configure)?;
-            match cluster.nodes.first().zip(links.first()) {
+            let launcher = plan.launcher(n, &cluster_addresses, configure)?;
+            match cluster.nodes.first().zip(cluster_addresses.first()) {
                 None => launcher.init()?,
                 Some((first, seed)) => {
                     let token = launcher.token(first.at("http")?)?;
@@ -148,7 +155,9 @@ impl Nodes {
             yield_now().await;
         }
 
-        cluster.add_gateways(plan, &links, configure).await?;
+        cluster
+            .add_gateways(plan, &cluster_addresses, configure)
+            .await?;
         cluster
             .wait_healthy(plan.nodes)
             .await
@@ -161,13 +170,13 @@ impl Nodes {
     async fn add_gateways(
         &mut self,
         plan: &Plan<'_>,
-        links: &[String],
+        cluster_addresses: &[String],
         configure: Configure<'_>,
     ) -> Result<()> {
         for n in plan.nodes..plan.nodes + plan.gateways {
-            let launcher = plan.launcher(n, links, configure)?;
+            let launcher = plan.launcher(n, cluster_addresses, configure)?;
             let token = launcher.token(self.node(0)?.at("http")?)?;
-            let seed = links.first().context("no first node")?;
+            let seed = cluster_addresses.first().context("no first node")?;
 
             let started_at = Instant::now();
             while let Err(error) = launcher.join(seed, &token) {
@@ -252,8 +261,8 @@ impl Nodes {
     }
 
     /// All shards, as a node sees them.
-    async fn shards(&self, n: usize) -> Result<Vec<Value>> {
-        let response = http::get(self.node(n)?.at("http")?, "/api/v1/cluster/shards").await?;
+    async fn shards(&self, index: usize) -> Result<Vec<Value>> {
+        let response = http::get(self.node(index)?.at("http")?, "/api/v1/cluster/shards").await?;
         let shards = response
             .json()
             .get("items")
@@ -263,8 +272,8 @@ impl Nodes {
     }
 
     /// Returns the node ID of node `n`.
-    pub(crate) async fn node_id(&self, n: usize) -> Result<u64> {
-        let response = http::get(self.node(n)?.at("http")?, "/api/v1/cluster").await?;
+    pub(crate) async fn node_id(&self, index: usize) -> Result<u64> {
+        let response = http::get(self.node(index)?.at("http")?, "/api/v1/cluster").await?;
         let id = response.json().get("me").and_then(Value::as_u64);
         id.context("a node does not report its ID")
     }
@@ -312,13 +321,13 @@ impl Nodes {
     }
 
     /// Reads a gauge from one node's `/metrics`.
-    pub(crate) async fn gauge(&self, n: usize, name: &str) -> Result<f64> {
-        let page = http::get(self.node(n)?.at("http")?, "/metrics").await?;
+    pub(crate) async fn gauge(&self, index: usize, name: &str) -> Result<f64> {
+        let page = http::get(self.node(index)?.at("http")?, "/metrics").await?;
         Ok(http::metric(&page.text(), name, ""))
     }
 
-    fn node(&self, n: usize) -> Result<&Process> {
-        self.nodes.get(n).context("no such node")
+    fn node(&self, index: usize) -> Result<&Process> {
+        self.nodes.get(index).context("no such node")
     }
 
     pub(crate) const fn count(&self) -> usize {
@@ -326,8 +335,8 @@ impl Nodes {
     }
 
     /// Returns a node's API address.
-    pub(crate) fn api(&self, n: usize) -> Result<SocketAddr> {
-        self.node(n)?.at("http")
+    pub(crate) fn api(&self, index: usize) -> Result<SocketAddr> {
+        self.node(index)?.at("http")
     }
 
     pub(crate) fn apis(&self) -> Result<Vec<SocketAddr>> {
@@ -335,8 +344,8 @@ impl Nodes {
     }
 
     /// Returns the address of a node's listener.
-    pub(crate) fn listener(&self, n: usize, name: &str) -> Result<SocketAddr> {
-        self.node(n)?.at(name)
+    pub(crate) fn listener(&self, index: usize, name: &str) -> Result<SocketAddr> {
+        self.node(index)?.at(name)
     }
 
     /// Kills all nodes and restarts them with their data. Returns the start time.
@@ -349,8 +358,8 @@ impl Nodes {
     }
 
     /// Kills a node, and keeps it in the list for a restart.
-    pub(crate) fn crash(&mut self, n: usize) -> Result<()> {
-        self.nodes.get_mut(n).context("no such node")?.kill()
+    pub(crate) fn crash(&mut self, index: usize) -> Result<()> {
+        self.nodes.get_mut(index).context("no such node")?.kill()
     }
 
     /// Like `restart`, but does not wait for the nodes to report their addresses.
@@ -366,9 +375,9 @@ impl Nodes {
     }
 
     /// Returns a node's MQTT target.
-    pub(crate) fn target(&self, n: usize) -> Result<Target> {
+    pub(crate) fn target(&self, index: usize) -> Result<Target> {
         Ok(Target {
-            address: self.node(n)?.at("mqtt")?,
+            address: self.node(index)?.at("mqtt")?,
             tls: None,
         })
     }
@@ -399,11 +408,11 @@ impl Nodes {
     }
 
     /// Kills a node with SIGKILL and removes it from the list.
-    pub(crate) fn kill(&mut self, n: usize) -> Result<()> {
-        if n >= self.nodes.len() {
+    pub(crate) fn kill(&mut self, index: usize) -> Result<()> {
+        if index >= self.nodes.len() {
             bail!("no such node");
         }
-        let mut node = self.nodes.remove(n);
+        let mut node = self.nodes.remove(index);
         // The process needs CPU time to close its sockets. At low priority on an oversubscribed
         // machine, that takes ten seconds.
         scheduling::renice(node.id(), 0)?;

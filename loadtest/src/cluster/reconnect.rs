@@ -79,17 +79,22 @@ pub(crate) struct ReconnectArgs {
 struct ReconnectReport {
     devices_per_node: usize,
     lost: u64,
-    back: usize,
+    #[serde(rename = "back")]
+    reconnected: usize,
     /// Since the kill, in milliseconds.
-    back_50_percent_ms: Option<u64>,
-    back_99_percent_ms: Option<u64>,
-    back_100_percent_ms: Option<u64>,
+    #[serde(rename = "back_50_percent_ms")]
+    reconnect_p50_ms: Option<u64>,
+    #[serde(rename = "back_99_percent_ms")]
+    reconnect_p99_ms: Option<u64>,
+    #[serde(rename = "back_100_percent_ms")]
+    reconnect_max_ms: Option<u64>,
     /// Devices of other nodes that lost their connection.
     lost_elsewhere: u64,
     failures: BTreeMap<String, u64>,
     leavers: usize,
     /// Events received on each of the two surviving nodes.
-    heard: Vec<OfflineEvents>,
+    #[serde(rename = "heard")]
+    offline_events: Vec<OfflineEvents>,
     /// Shard leases lost on the surviving nodes, from the kill until all devices reconnected.
     /// `elections` covers the same period.
     leases_lost: f64,
@@ -145,7 +150,7 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
         fleet.wait_connected(args.devices as u64, timeout).await?;
     }
 
-    let leavers = leavers(nodes, args.leavers).await?;
+    let leavers = connect_leavers(nodes, args.leavers).await?;
     let mut listeners = JoinSet::new();
     let mut offline_events = Vec::new();
     for n in 1..NODES {
@@ -156,10 +161,10 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     sleep(Duration::from_secs(5)).await;
 
     let lost_before = states(&mut fleets).await?;
-    let cost = kill(nodes, args, &mut fleets).await?;
+    let cost = kill_and_measure(nodes, args, &mut fleets).await?;
     drop(leavers);
     let lost_after = states(&mut fleets).await?;
-    let report: Report = first(&mut fleets)?.query("report").await?;
+    let report: Report = first_fleet(&mut fleets)?.query("report").await?;
     if let Some(result) = listeners.try_join_next() {
         result?.context("a listener was cut off")?;
     }
@@ -172,7 +177,7 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     };
     let offline_events = offline_events.iter().map(snapshot).collect();
     for fleet in fleets {
-        fleet.end().await?;
+        fleet.shut_down().await?;
     }
 
     let pairs = lost_before.iter().zip(&lost_after);
@@ -182,14 +187,14 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     Ok(ReconnectReport {
         devices_per_node: args.devices,
         lost: lost.first().copied().unwrap_or_default(),
-        back: report.back.len(),
-        back_50_percent_ms: reconnect_percentile(&report, args.devices, 0.5),
-        back_99_percent_ms: reconnect_percentile(&report, args.devices, 0.99),
-        back_100_percent_ms: reconnect_percentile(&report, args.devices, 1.0),
+        reconnected: report.reconnect_ms.len(),
+        reconnect_p50_ms: reconnect_percentile(&report, args.devices, 0.5),
+        reconnect_p99_ms: reconnect_percentile(&report, args.devices, 0.99),
+        reconnect_max_ms: reconnect_percentile(&report, args.devices, 1.0),
         lost_elsewhere: lost.iter().skip(1).sum(),
         failures: report.failures,
         leavers: args.leavers,
-        heard: offline_events,
+        offline_events,
         leases_lost: cost.leases_lost,
         elections: cost.elections,
         cpu_seconds: cost.cpu_seconds,
@@ -200,7 +205,7 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     })
 }
 
-fn first(fleets: &mut [DeviceProcess]) -> Result<&mut DeviceProcess> {
+fn first_fleet(fleets: &mut [DeviceProcess]) -> Result<&mut DeviceProcess> {
     fleets.first_mut().context("no fleet")
 }
 
@@ -212,12 +217,12 @@ struct Cost {
 }
 
 /// Kills the first node, waits for its devices to reconnect, then waits for late offline events.
-async fn kill(
+async fn kill_and_measure(
     nodes: &mut Nodes,
     args: &ReconnectArgs,
     fleets: &mut [DeviceProcess],
 ) -> Result<Cost> {
-    let _: State = first(fleets)?.query("mark").await?;
+    let _: State = first_fleet(fleets)?.query("mark").await?;
     let killed_at = Instant::now();
     nodes.kill(0)?;
     let before = nodes.usage()?;
@@ -227,7 +232,7 @@ async fn kill(
 
     let timeout = Duration::from_secs(args.back_within);
     // Devices that miss this timeout count as missing.
-    let all_reconnected = first(fleets)?
+    let all_reconnected = first_fleet(fleets)?
         .wait_reconnected(args.devices as u64, timeout)
         .await?;
     let after = nodes.usage()?;
@@ -251,7 +256,7 @@ async fn kill(
 
 /// Milliseconds from the kill until this share of all devices was back.
 fn reconnect_percentile(report: &Report, devices: usize, share: f64) -> Option<u64> {
-    let mut reconnect_ms = report.back.clone();
+    let mut reconnect_ms = report.reconnect_ms.clone();
     reconnect_ms.sort_unstable();
     #[expect(
         clippy::cast_possible_truncation,
@@ -280,19 +285,19 @@ fn print(report: &ReconnectReport) {
 
     println!(
         "{} of {} devices of the dead node back (lost: {}): 50 % after {}, 99 % after {}, 100 % after {}",
-        report.back,
+        report.reconnected,
         report.devices_per_node,
         report.lost,
-        seconds(report.back_50_percent_ms),
-        seconds(report.back_99_percent_ms),
-        seconds(report.back_100_percent_ms),
+        seconds(report.reconnect_p50_ms),
+        seconds(report.reconnect_p99_ms),
+        seconds(report.reconnect_max_ms),
     );
     println!(
         "devices of other nodes that lost their connection: {}",
         report.lost_elsewhere
     );
 
-    for (n, events) in report.heard.iter().enumerate() {
+    for (n, events) in report.offline_events.iter().enumerate() {
         println!(
             "node {}: {} false offline, {} false wills; of {} that stayed away {} offline, {} wills {:?}",
             n + 1,
@@ -323,7 +328,7 @@ fn any_port() -> SocketAddr {
 }
 
 /// Devices on the node that is killed which do not come back.
-async fn leavers(nodes: &Nodes, count: usize) -> Result<Vec<Client>> {
+async fn connect_leavers(nodes: &Nodes, count: usize) -> Result<Vec<Client>> {
     let mut clients = Vec::with_capacity(count);
     for n in 0..count {
         let id = format!("leaver-{n:05}");
@@ -337,10 +342,11 @@ async fn leavers(nodes: &Nodes, count: usize) -> Result<Vec<Client>> {
     Ok(clients)
 }
 
-async fn listener(nodes: &Nodes, n: usize) -> Result<Client> {
-    let id = format!("listener-{n}");
+async fn listener(nodes: &Nodes, node_index: usize) -> Result<Client> {
+    let id = format!("listener-{node_index}");
     let keep_alive = Duration::from_mins(20);
-    let mut client = Client::connect(&nodes.target(n)?, any_port(), &id, keep_alive).await?;
+    let mut client =
+        Client::connect(&nodes.target(node_index)?, any_port(), &id, keep_alive).await?;
     client.subscribe(&format!("{PRESENCE}/+")).await?;
     client.subscribe(&format!("{WILLS}/+")).await?;
     Ok(client)
@@ -381,9 +387,9 @@ pub(super) struct DeviceProcess {
 }
 
 impl DeviceProcess {
-    fn start(nodes: &Nodes, args: &ReconnectArgs, n: usize) -> Result<Self> {
+    fn start(nodes: &Nodes, args: &ReconnectArgs, node_index: usize) -> Result<Self> {
         let others: Vec<String> = (0..NODES)
-            .filter(|other| *other != n)
+            .filter(|other| *other != node_index)
             .map(|other| Ok(nodes.target(other)?.address.to_string()))
             .collect::<Result<_>>()?;
         let arguments = [
@@ -391,22 +397,22 @@ impl DeviceProcess {
             format!("--connect-rate={}", args.connect_rate),
             format!("--keep-alive={}", args.keep_alive),
         ];
-        Self::spawn(nodes, n, args.devices, &arguments)
+        Self::spawn(nodes, node_index, args.devices, &arguments)
     }
 
     /// Starts `devices` devices that connect to node `n`.
     pub(super) fn spawn(
         nodes: &Nodes,
-        n: usize,
+        node_index: usize,
         devices: usize,
         arguments: &[String],
     ) -> Result<Self> {
         let mut child = Command::new(env::current_exe()?)
             .args(["cluster", "devices"])
-            .args(["--server", &nodes.target(n)?.address.to_string()])
+            .args(["--server", &nodes.target(node_index)?.address.to_string()])
             .args(["--devices", &devices.to_string()])
-            .args(["--prefix", &format!("device-{n}-")])
-            .args(["--source", &(10 + n).to_string()])
+            .args(["--prefix", &format!("device-{node_index}-")])
+            .args(["--source", &(10 + node_index).to_string()])
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -460,7 +466,7 @@ impl DeviceProcess {
         Ok(false)
     }
 
-    async fn end(mut self) -> Result<()> {
+    async fn shut_down(mut self) -> Result<()> {
         drop(self.stdin);
         timeout(RESPONSE_TIMEOUT, self.child.wait())
             .await

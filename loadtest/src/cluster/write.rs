@@ -72,7 +72,8 @@ struct WriteResult {
     nodes: usize,
     #[serde(flatten)]
     setup: Setup,
-    offered: Option<u32>,
+    #[serde(rename = "offered")]
+    offered_rate: Option<u32>,
     updates_per_second: f64,
     rejected: u64,
     latency: Summary,
@@ -155,7 +156,7 @@ fn print(result: &WriteResult) {
         "{:<6} {:>9} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>14.0} {:>13.0} {:>9} {:>4} {:>11.0}",
         result.nodes,
         result
-            .offered
+            .offered_rate
             .map_or_else(|| "flat out".to_owned(), |rate| rate.to_string()),
         result.updates_per_second,
         result.latency.p50_ms,
@@ -226,7 +227,7 @@ async fn measure(
     let result = WriteResult {
         nodes: nodes.count(),
         setup,
-        offered: offered_rate,
+        offered_rate,
         updates_per_second: latency.count as f64 / seconds,
         rejected: workload.rejected.load(Ordering::Relaxed),
         latency,

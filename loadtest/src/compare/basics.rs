@@ -74,9 +74,9 @@ impl Wave {
     }
 
     /// Returns the source address of client `n`: 127.run.wave.n.
-    fn source(self, run: u8, n: usize) -> SocketAddr {
-        let host = u8::try_from(n / CONNECTIONS_PER_ADDRESS).unwrap_or(u8::MAX - 1) + 1;
-        SocketAddr::from((Ipv4Addr::new(127, run, self as u8, host), 0))
+    fn source(self, run_id: u8, index: usize) -> SocketAddr {
+        let host = u8::try_from(index / CONNECTIONS_PER_ADDRESS).unwrap_or(u8::MAX - 1) + 1;
+        SocketAddr::from((Ipv4Addr::new(127, run_id, self as u8, host), 0))
     }
 }
 
@@ -134,16 +134,16 @@ impl Basics {
             ("memory a connection, bytes", resident / connections),
             (
                 "CPU a connect, µs",
-                spent(baseline, connected).as_micros() as f64 / connections,
+                cpu_between(baseline, connected).as_micros() as f64 / connections,
             ),
             (
                 "CPU a disconnect, all at once, µs",
-                spent(settled, disconnected).as_micros() as f64 / connections,
+                cpu_between(settled, disconnected).as_micros() as f64 / connections,
             ),
             ("memory kept after it, bytes", retained_bytes / connections),
             (
                 "CPU a million QoS 1 publishes, s",
-                spent(before, after).as_secs_f64() / published * 1e6,
+                cpu_between(before, after).as_secs_f64() / published * 1e6,
             ),
             ("publishes a second", published / elapsed.as_secs_f64()),
         ];
@@ -206,14 +206,14 @@ fn target_of(broker: &Broker, certificates: Option<&Certificates>) -> Result<Tar
     })
 }
 
-fn spent(before: Usage, after: Usage) -> Duration {
+fn cpu_between(before: Usage, after: Usage) -> Duration {
     after.cpu.saturating_sub(before.cpu)
 }
 
 pub(super) async fn connect_all(target: &Target, wave: Wave, count: usize) -> Result<Vec<Client>> {
     // Avoid the previous broker's source addresses, whose `TIME_WAIT` ports would slow down each
     // connect.
-    let run = rand::random();
+    let run_id = rand::random();
     let permits = Arc::new(Semaphore::new(CONNECTING_MAX));
     let mut tasks = JoinSet::new();
     for n in 0..count {
@@ -222,7 +222,7 @@ pub(super) async fn connect_all(target: &Target, wave: Wave, count: usize) -> Re
         let id = format!("{}{n}", wave.prefix());
         tasks.spawn(async move {
             let _permit = permits.acquire().await?;
-            Client::connect(&target, wave.source(run, n), &id, KEEP_ALIVE).await
+            Client::connect(&target, wave.source(run_id, n), &id, KEEP_ALIVE).await
         });
     }
 

@@ -117,7 +117,7 @@ impl Peer {
     }
 
     /// Writes the broker's configuration to `folder` and returns its commands.
-    pub(super) fn plan(
+    pub(super) fn launch_plan(
         self,
         program: &Path,
         folder: &Path,
@@ -148,10 +148,10 @@ impl Peer {
             Self::Flashmq => {
                 server
                     .arg("--config-file")
-                    .arg(write("flashmq.conf", flashmq(port, tls))?);
+                    .arg(write("flashmq.conf", flashmq_config(port, tls))?);
             },
             Self::Nats => {
-                let text = nats(&data, port, tls);
+                let text = nats_config(&data, port, tls);
                 server.arg("-c").arg(write("nats.conf", text)?);
             },
             Self::Rumqttd => {
@@ -206,7 +206,7 @@ fn mosquitto(port: u16, tls: Option<&Certificates>) -> String {
     )
 }
 
-fn flashmq(port: u16, tls: Option<&Certificates>) -> String {
+fn flashmq_config(port: u16, tls: Option<&Certificates>) -> String {
     let tls_config =
         tls.map(Certificates::server_files)
             .map_or_else(String::new, |[ca, certificate, key]| {
@@ -220,7 +220,7 @@ fn flashmq(port: u16, tls: Option<&Certificates>) -> String {
     )
 }
 
-fn nats(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
+fn nats_config(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
     let tls_config = match tls.map(Certificates::server_files) {
         Some([ca, certificate, key]) => format!(
             ", tls {{ ca_file: \"{ca}\", cert_file: \"{certificate}\", key_file: \"{key}\", verify: true }}"

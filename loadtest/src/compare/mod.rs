@@ -61,7 +61,7 @@ enum Workload<'a> {
 pub(crate) async fn run(args: CompareArgs) -> Result<ExitCode> {
     let brokers = args.brokers()?;
     ensure!(args.rounds > 0, "--rounds 0: nothing would be measured");
-    let workloads = args.work()?;
+    let workloads = args.workloads()?;
     let certificates = if workloads.iter().any(Workload::needs_tls) {
         Some(Certificates::generate(&args.programs.umbel()?)?)
     } else {
@@ -125,7 +125,7 @@ impl CompareArgs {
         Ok(brokers)
     }
 
-    fn work(&self) -> Result<Vec<Workload<'_>>> {
+    fn workloads(&self) -> Result<Vec<Workload<'_>>> {
         if self.shapes.is_empty() {
             self.basics.check()?;
             return Ok(vec![Workload::Basics(&self.basics)]);

@@ -35,7 +35,10 @@ pub(super) async fn measure(args: &IngestArgs) -> Result<Vec<(&'static str, f64)
     let mut rows = setups.each_ref().map(|(name, ..)| (*name, 0.0));
     let passes = setups.len();
     for _ in 0..passes {
-        for ((_, mean), cost) in rows.iter_mut().zip(take_turns(args, &setups).await?) {
+        for ((_, mean), cost) in rows
+            .iter_mut()
+            .zip(measure_interleaved(args, &setups).await?)
+        {
             *mean += cost / passes as f64;
         }
         setups.rotate_left(1);
@@ -44,7 +47,7 @@ pub(super) async fn measure(args: &IngestArgs) -> Result<Vec<(&'static str, f64)
     Ok(rows.into())
 }
 
-async fn take_turns(args: &IngestArgs, setups: &[Setup]) -> Result<Vec<f64>> {
+async fn measure_interleaved(args: &IngestArgs, setups: &[Setup]) -> Result<Vec<f64>> {
     let folder = tempfile::tempdir()?;
     let mut nodes = Vec::new();
     for (name, rules, _) in setups {

@@ -48,18 +48,18 @@ impl Broker {
         let [address, ..] = addresses;
         // The broker runs in its temporary directory, so the path must be absolute.
         let program = &std::path::absolute(program)?;
-        let plan = peer.plan(program, folder.path(), addresses, tls)?;
+        let plan = peer.launch_plan(program, folder.path(), addresses, tls)?;
 
         let helper = plan.helper.map(|mut helper| {
             let program = helper.as_std().get_program().to_owned();
-            let spawned = silent(&mut helper).kill_on_drop(true).spawn();
+            let spawned = with_null_stdio(&mut helper).kill_on_drop(true).spawn();
             spawned.with_context(|| program.display().to_string())
         });
         let helper = helper.transpose()?;
 
         let log = fs::File::create(folder.path().join("output"))?;
         let mut server = plan.server;
-        let child = silent(&mut server)
+        let child = with_null_stdio(&mut server)
             .current_dir(folder.path())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -143,7 +143,7 @@ impl Drop for Broker {
     }
 }
 
-fn silent(command: &mut Command) -> &mut Command {
+fn with_null_stdio(command: &mut Command) -> &mut Command {
     command
         .stdin(Stdio::null())
         .stdout(Stdio::null())

@@ -15,7 +15,8 @@ pub(super) type Measures = Vec<(String, f64)>;
 /// Results of one workload for all brokers and rounds.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Comparison {
-    pub(super) work: String,
+    #[serde(rename = "work")]
+    pub(super) workload: String,
     /// One row per measure, in insertion order.
     rows: Vec<Row>,
 }
@@ -30,7 +31,7 @@ struct Row {
 impl Comparison {
     pub(super) fn new(workload: &str) -> Self {
         Self {
-            work: workload.to_owned(),
+            workload: workload.to_owned(),
             rows: Vec::new(),
         }
     }
@@ -55,33 +56,33 @@ impl Comparison {
     /// Renders one row per measure: each broker's median, and its ratio to the first broker with
     /// the range over all rounds.
     pub(super) fn text(&self, peers: &[Peer]) -> String {
-        let mut text = format!("\n{:<34}", self.work);
+        let mut text = format!("\n{:<34}", self.workload);
         for peer in peers {
-            put(&mut text, format_args!("{:>32}", peer.name()));
+            append_fmt(&mut text, format_args!("{:>32}", peer.name()));
         }
 
         for row in &self.rows {
-            put(&mut text, format_args!("\n{:<34}", row.measure));
+            append_fmt(&mut text, format_args!("\n{:<34}", row.measure));
             let baseline = peers.first().and_then(|baseline| row.values.get(baseline));
             for (index, peer) in peers.iter().enumerate() {
                 let cell = row.values.get(peer).map_or_else(
                     || "–".to_owned(),
                     |values| cell(values, baseline.filter(|_| index > 0)),
                 );
-                put(&mut text, format_args!("  {cell:>30}"));
+                append_fmt(&mut text, format_args!("  {cell:>30}"));
             }
         }
         text + "\n"
     }
 }
 
-fn put(text: &mut String, part: std::fmt::Arguments<'_>) {
+fn append_fmt(text: &mut String, part: std::fmt::Arguments<'_>) {
     text.write_fmt(part)
         .expect("writing to a String cannot fail");
 }
 
 fn cell(values: &[f64], baseline: Option<&Vec<f64>>) -> String {
-    let median = spread(values).map_or(0.0, |(_, median, _)| median);
+    let median = min_median_max(values).map_or(0.0, |(_, median, _)| median);
     let digits = if median >= 100.0 { 0 } else { 2 };
 
     // Compute ratios per round, in which both brokers saw the same machine load.
@@ -94,7 +95,7 @@ fn cell(values: &[f64], baseline: Option<&Vec<f64>>) -> String {
             .map(|(values, baseline)| values / baseline)
             .collect::<Vec<_>>()
     });
-    let ratio = ratios.and_then(|ratios| spread(&ratios));
+    let ratio = ratios.and_then(|ratios| min_median_max(&ratios));
     let ratio = ratio.map_or_else(String::new, |(low, median, high)| {
         format!(" ×{median:.2} ({low:.2}–{high:.2})")
     });
@@ -102,7 +103,7 @@ fn cell(values: &[f64], baseline: Option<&Vec<f64>>) -> String {
 }
 
 /// Returns the minimum, median and maximum.
-fn spread(values: &[f64]) -> Option<(f64, f64, f64)> {
+fn min_median_max(values: &[f64]) -> Option<(f64, f64, f64)> {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
     let median = *values.get(values.len() / 2)?;

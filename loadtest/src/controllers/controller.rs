@@ -59,16 +59,17 @@ impl Controller {
             .cycle()
             .skip(self.number as usize % targets.len())
         {
-            if let (Err(error), true) =
-                (Box::pin(self.session(target)).await, self.fleet.is_verbose)
-            {
+            if let (Err(error), true) = (
+                Box::pin(self.run_session(target)).await,
+                self.fleet.is_verbose,
+            ) {
                 eprintln!("{}: {error:#}; it connects again", self.name);
             }
             sleep(RECONNECT_DELAY).await;
         }
     }
 
-    async fn session(&mut self, target: &Target) -> Result<()> {
+    async fn run_session(&mut self, target: &Target) -> Result<()> {
         let id = format!("f2-{}", super::mac(self.number));
         let source = SocketAddr::from(([0, 0, 0, 0], 0));
         let mut client = Client::connect(target, source, &id, KEEP_ALIVE).await?;
@@ -102,7 +103,7 @@ impl Controller {
                 },
                 _ = steps.tick() => self.step(&mut client).await?,
                 _ = pings.tick() => client.ping().await?,
-                () = sleep_until(next_switch_off.unwrap_or_else(Instant::now)), if next_switch_off.is_some() => self.release(&mut client).await?,
+                () = sleep_until(next_switch_off.unwrap_or_else(Instant::now)), if next_switch_off.is_some() => self.switch_off_expired(&mut client).await?,
             }
         }
     }
@@ -201,7 +202,7 @@ impl Controller {
     }
 
     /// Switches off the outputs whose timer has expired.
-    async fn release(&mut self, client: &mut Client) -> Result<()> {
+    async fn switch_off_expired(&mut self, client: &mut Client) -> Result<()> {
         let now = Instant::now();
         let expired = self
             .active_outputs

@@ -139,7 +139,7 @@ impl FaceBox {
     }
 
     /// Registers the box, as an operator would.
-    async fn install(&self) -> Result<()> {
+    async fn register(&self) -> Result<()> {
         let record = json!({"type": "face-box", "site": SITE});
         let path = format!("/api/v1/devices/{}", self.id);
         self.request("PUT", &path, Some(&record)).await.map(drop)
@@ -221,7 +221,7 @@ pub(crate) async fn run(args: FacesArgs) -> Result<()> {
     result.context("no node takes the enrolments; is `umbel dev` running?")?;
 
     for face_box in &boxes {
-        face_box.install().await?;
+        face_box.register().await?;
     }
     let server = first.server;
     let people_count = PEOPLE.len();

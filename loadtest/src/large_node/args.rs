@@ -153,7 +153,7 @@ impl LargeNodeArgs {
         let beyond_run_end = Span::from_duration(self.time_limit() * 2);
         let sample_share = 1.0 / f64::from(ONE_IN);
         let keep_alive = Span::seconds(self.keep_alive.into());
-        let filters = (0..self.filters).map(|nth| format!("devices/{{device}}/commands/{nth}"));
+        let filters = (0..self.filters).map(|index| format!("devices/{{device}}/commands/{index}"));
 
         let mut shape = Shape {
             about: format!("{} Nodes: {nodes}.", super::SCOPE),

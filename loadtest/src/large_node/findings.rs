@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     measure::{Count, Latency},
-    million::findings::times,
+    million::findings::format_percentiles,
     run::{Causes, Finding, Phase},
 };
 
@@ -21,25 +21,30 @@ pub(super) struct PhaseResult<'a> {
     pub(super) cost: Cost,
     pub(super) causes: Causes,
     /// Reports in history.
-    pub(super) stored: Option<f64>,
+    pub(super) stored_reports: Option<f64>,
 }
 
 impl PhaseResult<'_> {
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let mut rows = [self.connections(), self.specific(), self.costs()].concat();
+        let mut rows = [
+            self.connection_findings(),
+            self.phase_findings(),
+            self.cost_findings(),
+        ]
+        .concat();
         let causes = self.causes.rows().into_iter();
         rows.extend(causes.map(|(title, causes)| Finding::informational(title, causes)));
         for row in &mut rows {
-            row.what = format!("{}: {}", self.phase.name, row.what);
+            row.title = format!("{}: {}", self.phase.name, row.title);
         }
         rows
     }
 
-    fn connections(&self) -> Vec<Finding> {
+    fn connection_findings(&self) -> Vec<Finding> {
         let devices = u64::from(self.args.devices);
         let lost = match self.kind {
             PhaseKind::Kill => {
-                let survivors = self.phase.lost_from.range(..KILLED_NODE);
+                let survivors = self.phase.lost_by_server.range(..KILLED_NODE);
                 check(
                     "connections lost on survivors",
                     survivors.map(|(_, lost)| lost).sum(),
@@ -57,18 +62,18 @@ impl PhaseResult<'_> {
         ]
     }
 
-    fn specific(&self) -> Vec<Finding> {
+    fn phase_findings(&self) -> Vec<Finding> {
         let args = self.args;
         let sample = u64::from(args.devices / ONE_IN);
 
         match self.kind {
-            PhaseKind::Connect => self.connects(Latency::Connect),
-            PhaseKind::Drop | PhaseKind::Restart => self.connects(Latency::Reconnect),
+            PhaseKind::Connect => self.connect_findings(Latency::Connect),
+            PhaseKind::Drop | PhaseKind::Restart => self.connect_findings(Latency::Reconnect),
             PhaseKind::Hold | PhaseKind::Policy => Vec::new(),
             PhaseKind::Reports => {
                 let total = u64::from(args.devices) * u64::from(args.reports);
                 let stored = self
-                    .stored
+                    .stored_reports
                     .map_or_else(|| "unknown".to_owned(), |stored| stored.to_string());
                 vec![
                     self.count("acknowledged", Count::Acknowledged, total),
@@ -76,7 +81,7 @@ impl PhaseResult<'_> {
                         "in history",
                         total.to_string(),
                         stored,
-                        self.stored >= Some(total as f64),
+                        self.stored_reports >= Some(total as f64),
                     ),
                     self.latency(
                         &format!("PUBACK, with {} delay", args.delay),
@@ -107,7 +112,7 @@ impl PhaseResult<'_> {
                 } else {
                     "as device topics"
                 };
-                let mut rows = self.connects(Latency::Reconnect);
+                let mut rows = self.connect_findings(Latency::Reconnect);
                 rows.push(Finding::informational(
                     "custom filters",
                     format!("{filters}, {routing}"),
@@ -117,7 +122,7 @@ impl PhaseResult<'_> {
         }
     }
 
-    fn connects(&self, latency: Latency) -> Vec<Finding> {
+    fn connect_findings(&self, latency: Latency) -> Vec<Finding> {
         let succeeded = self.phase.count(Count::Connects);
         let failed = self.phase.count(Count::ConnectsFailed);
         vec![
@@ -129,7 +134,7 @@ impl PhaseResult<'_> {
         ]
     }
 
-    fn costs(&self) -> Vec<Finding> {
+    fn cost_findings(&self) -> Vec<Finding> {
         let cost = &self.cost;
         let cores = |cpu: Duration| cpu.as_secs_f64() / cost.seconds;
         let cpu = format!(
@@ -168,7 +173,10 @@ impl PhaseResult<'_> {
 
     fn latency(&self, title: &str, latency: Latency) -> Finding {
         let percentiles = self.phase.latencies.get(&latency);
-        Finding::informational(title, percentiles.map_or_else(|| "none".to_owned(), times))
+        Finding::informational(
+            title,
+            percentiles.map_or_else(|| "none".to_owned(), format_percentiles),
+        )
     }
 }
 

@@ -10,7 +10,7 @@ const BUILT_IN: &str = include_str!("../../../core/src/policy/device.json");
 const OWN_TOPICS: &str = "devices/${iot:Connection.Thing.ThingName}/*";
 
 /// Stores the policy of all devices. The device `denied` may not connect.
-pub(super) async fn apply(nodes: &Nodes, denied: Option<u32>) -> Result<()> {
+pub(super) async fn apply(nodes: &Nodes, denied_device: Option<u32>) -> Result<()> {
     let mut policy: Value = serde_json::from_str(BUILT_IN)?;
     let statements = policy.get_mut("Statement").and_then(Value::as_array_mut);
     let statements = statements.context("the built-in device policy has no statements")?;
@@ -23,7 +23,7 @@ pub(super) async fn apply(nodes: &Nodes, denied: Option<u32>) -> Result<()> {
         let resources = [OWN_TOPICS, shared].map(|topic| format!("{kind}/{topic}"));
         statements.push(json!({"Effect": "Allow", "Action": action, "Resource": resources}));
     }
-    if let Some(device) = denied {
+    if let Some(device) = denied_device {
         let client = format!("client/{PREFIX}{device:07}");
         statements.push(json!({"Effect": "Deny", "Action": "iot:Connect", "Resource": client}));
     }

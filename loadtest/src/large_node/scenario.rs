@@ -64,14 +64,14 @@ impl Scenario<'_> {
         let args = self.args;
         for kind in args.phases() {
             let name: &str = kind.into();
-            self.controller.phase(name).await?;
+            self.controller.begin_phase(name).await?;
             let meter = Meter::start(&self.nodes.pids())?;
             let time_limit = args.phase_limit(kind);
             let outcome = timeout(time_limit, Box::pin(self.execute(kind))).await;
 
             let cost = meter.finish(&self.nodes.pids())?;
             let causes = self.monitor.current().await;
-            let stored = if kind == PhaseKind::Reports {
+            let stored_reports = if kind == PhaseKind::Reports {
                 self.stored_reports().await
             } else {
                 None
@@ -82,7 +82,7 @@ impl Scenario<'_> {
                 phase: self.controller.end_phase().await?,
                 cost,
                 causes: causes.since(&results.causes),
-                stored,
+                stored_reports,
             };
 
             let rows = result.findings();

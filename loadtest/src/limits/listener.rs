@@ -13,22 +13,22 @@ const LISTEN: &str = "0A";
 /// Returns how many more files the listening processes may open in total. Returns `None` if they
 /// belong to another user or namespace.
 pub(super) fn files_left(servers: &[SocketAddr]) -> Option<u64> {
-    let sockets = listening(servers);
+    let sockets = listening_sockets(servers);
     // Non-numeric entries are links to this process, or not processes.
     let processes = fs::read_dir("/proc").ok()?.flatten().filter(|entry| {
         let name = entry.file_name();
         name.to_str()
             .is_some_and(|name| name.parse::<u32>().is_ok())
     });
-    let holders = processes.filter(|process| holds(&process.path(), &sockets));
-    let left: Vec<u64> = holders
+    let holders = processes.filter(|process| owns_any_socket(&process.path(), &sockets));
+    let free_counts: Vec<u64> = holders
         .filter_map(|process| free_file_descriptors(&process.path()))
         .collect();
-    (!left.is_empty()).then(|| left.iter().sum())
+    (!free_counts.is_empty()).then(|| free_counts.iter().sum())
 }
 
 /// Links to the sockets that listen on one of the ports.
-fn listening(servers: &[SocketAddr]) -> BTreeSet<PathBuf> {
+fn listening_sockets(servers: &[SocketAddr]) -> BTreeSet<PathBuf> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let tables = tables.map(|table| fs::read_to_string(table).unwrap_or_default());
     let rows = tables.iter().flat_map(|table| table.lines());
@@ -44,7 +44,7 @@ fn listening(servers: &[SocketAddr]) -> BTreeSet<PathBuf> {
     .collect()
 }
 
-fn holds(process: &Path, sockets: &BTreeSet<PathBuf>) -> bool {
+fn owns_any_socket(process: &Path, sockets: &BTreeSet<PathBuf>) -> bool {
     let files = fs::read_dir(process.join("fd")).into_iter().flatten();
     let mut links = files
         .flatten()
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn a_server_of_this_machine_is_found_by_its_port() {
         // Another test would otherwise raise the limit between the two readings.
-        crate::limits::raise_files().unwrap();
+        crate::limits::raise_file_limit().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let own = free_file_descriptors(Path::new("/proc/self")).unwrap();

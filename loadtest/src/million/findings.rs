@@ -25,7 +25,7 @@ struct Figures<'a> {
 }
 
 /// Computes all findings.
-pub(super) fn all(
+pub(super) fn evaluate(
     report: &Report,
     seconds: &[SecondStats],
     observations: &Observations,
@@ -39,12 +39,12 @@ pub(super) fn all(
     };
     let parts = [
         measurements.if_run(HOLD, measurements.steady_state_findings()),
-        measurements.if_run(GATEWAY, measurements.gateway()),
-        measurements.if_run(OWNER, measurements.owner()),
-        measurements.if_run(SILENCE, measurements.silence()),
-        measurements.if_run(CHANGE, measurements.change()),
-        measurements.whole_run(),
-        measurements.if_run(HOLD, measurements.costs()),
+        measurements.if_run(GATEWAY, measurements.gateway_kill_findings()),
+        measurements.if_run(OWNER, measurements.owner_kill_findings()),
+        measurements.if_run(SILENCE, measurements.silence_findings()),
+        measurements.if_run(CHANGE, measurements.change_findings()),
+        measurements.whole_run_findings(),
+        measurements.if_run(HOLD, measurements.cost_findings()),
     ];
     parts.concat()
 }
@@ -58,7 +58,7 @@ impl Figures<'_> {
     fn if_run(&self, phase: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
         if self.phase(phase).is_none() {
             for finding in &mut findings {
-                *finding = Finding::informational(finding.what.as_str(), "not run");
+                *finding = Finding::informational(finding.title.as_str(), "not run");
             }
         }
         findings
@@ -106,7 +106,7 @@ impl Figures<'_> {
                 format!(
                     "{:.0} a second, answered after {}",
                     ping.count as f64 / hold_seconds.max(1.0),
-                    times(&ping)
+                    format_percentiles(&ping)
                 ),
             ),
             Finding::informational(
@@ -114,21 +114,21 @@ impl Figures<'_> {
                 self.report
                     .latencies
                     .get(&Latency::Ping)
-                    .map_or_else(|| "none".to_owned(), times),
+                    .map_or_else(|| "none".to_owned(), format_percentiles),
             ),
             Finding::informational(
                 "send delay of the load generator",
                 self.report
                     .latencies
                     .get(&Latency::Send)
-                    .map_or_else(|| "none".to_owned(), times),
+                    .map_or_else(|| "none".to_owned(), format_percentiles),
             ),
         ]
     }
 
-    fn gateway(&self) -> Vec<Finding> {
+    fn gateway_kill_findings(&self) -> Vec<Finding> {
         let reconnects = self.latency(GATEWAY, Latency::Reconnect);
-        let lost = self.phase(GATEWAY).map(|phase| &phase.lost_from);
+        let lost = self.phase(GATEWAY).map(|phase| &phase.lost_by_server);
         let lost = lost.into_iter().flatten();
         // The first gateway was killed.
         let (lost_on_killed, lost_on_others): (Vec<_>, Vec<_>) =
@@ -141,7 +141,11 @@ impl Figures<'_> {
             Finding::with_target(
                 "devices of a killed gateway back",
                 format!("all {lost_on_killed}"),
-                format!("{} devices after {}", reconnects.count, times(&reconnects)),
+                format!(
+                    "{} devices after {}",
+                    reconnects.count,
+                    format_percentiles(&reconnects)
+                ),
                 self.observations.all_reconnected,
             ),
             Finding::with_target(
@@ -153,7 +157,7 @@ impl Figures<'_> {
         ]
     }
 
-    fn owner(&self) -> Vec<Finding> {
+    fn owner_kill_findings(&self) -> Vec<Finding> {
         let lost = self.count(OWNER, Count::ConnectionsLost);
         let failover_time = self.observations.time_to_failover;
         vec![
@@ -175,7 +179,7 @@ impl Figures<'_> {
         ]
     }
 
-    fn silence(&self) -> Vec<Finding> {
+    fn silence_findings(&self) -> Vec<Finding> {
         let expected = self.devices / u64::from(ONE_IN);
         let wills = self.count(SILENCE, Count::DeclaredOffline);
         let lateness = self.latency(SILENCE, Latency::Offline);
@@ -198,7 +202,7 @@ impl Figures<'_> {
             Finding::with_target(
                 "how late, by their keep-alive",
                 format!("{LATE_MAX_MS:.0} ms at 99.9 %"),
-                times(&lateness),
+                format_percentiles(&lateness),
                 lateness.count > 0 && lateness.p999_ms <= LATE_MAX_MS,
             ),
             Finding::with_target(
@@ -217,18 +221,18 @@ impl Figures<'_> {
         ]
     }
 
-    fn change(&self) -> Vec<Finding> {
+    fn change_findings(&self) -> Vec<Finding> {
         let expected = self.devices / u64::from(ONE_IN);
         let latency = self.latency(CHANGE, Latency::Follow);
         vec![Finding::with_target(
             "devices that follow a changed value",
             expected.to_string(),
-            format!("{} after {}", latency.count, times(&latency)),
+            format!("{} after {}", latency.count, format_percentiles(&latency)),
             latency.count == expected,
         )]
     }
 
-    fn whole_run(&self) -> Vec<Finding> {
+    fn whole_run_findings(&self) -> Vec<Finding> {
         let lost =
             self.report.count(Count::ConnectionsLost) - self.count(GATEWAY, Count::ConnectionsLost);
         let false_wills = self.report.count(Count::FalselyOffline);
@@ -263,13 +267,13 @@ impl Figures<'_> {
         ]
     }
 
-    fn costs(&self) -> Vec<Finding> {
+    fn cost_findings(&self) -> Vec<Finding> {
         let hold_phase = self
             .phase(HOLD)
             .and_then(|phase| Some((phase.seconds, phase.server?)));
         let (seconds, server) = hold_phase.unwrap_or_default();
         let idle_bytes = self.observations.idle_bytes;
-        let connected_bytes = self.observations.held_bytes;
+        let connected_bytes = self.observations.connected_bytes;
         let devices = self.devices as f64;
         let connect_usage = self.report.server_connecting.unwrap_or_default();
 
@@ -300,7 +304,7 @@ impl Figures<'_> {
             ),
             Finding::informational(
                 "other processes of the machine meanwhile",
-                format!("{:.2} of a core", self.observations.others_cores),
+                format!("{:.2} of a core", self.observations.other_process_cores),
             ),
         ]
     }
@@ -314,7 +318,7 @@ fn format_elapsed(elapsed: Option<Duration>) -> String {
 }
 
 /// Formats the percentiles and maximum of a distribution.
-pub(crate) fn times(percentiles: &Percentiles) -> String {
+pub(crate) fn format_percentiles(percentiles: &Percentiles) -> String {
     let Percentiles {
         p50_ms,
         p99_ms,

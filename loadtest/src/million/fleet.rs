@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 
 use super::{
-    findings::times,
+    findings::format_percentiles,
     kernel::SysctlGuard,
     namespace::Namespace,
     plan::{CONNECTING_MAX, MILLION, PREFIX, Plan},
@@ -68,7 +68,10 @@ pub(crate) struct FleetArgs {
 
 pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
-    let plan = Plan::new(f64::from(args.devices) / MILLION, limits::raise_files()?)?;
+    let plan = Plan::new(
+        f64::from(args.devices) / MILLION,
+        limits::raise_file_limit()?,
+    )?;
     let shape = args.shape()?;
 
     limits::check_local_tls(args.devices.into())?;
@@ -224,7 +227,7 @@ async fn check(report: &Report, nodes: &Nodes) -> Result<Vec<Finding>> {
         Finding::with_target(
             "time until PUBACK",
             format!("{ACKNOWLEDGE_P99_MAX_MS} ms at 99 %"),
-            times(&latency),
+            format_percentiles(&latency),
             latency.p99_ms <= ACKNOWLEDGE_P99_MAX_MS,
         ),
     ])

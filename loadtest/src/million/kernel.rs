@@ -52,7 +52,7 @@ impl SysctlGuard {
             return Ok(());
         };
         let old_value = old_value.trim().to_owned();
-        let Some(new_value) = raised(&old_value, *minimum) else {
+        let Some(new_value) = raised_value(&old_value, *minimum) else {
             return Ok(());
         };
 
@@ -115,7 +115,7 @@ fn required_settings(connections: u64) -> [Setting; 3] {
 }
 
 /// The setting with its last number raised; `None` if it is high enough. The numbers before it stay below.
-fn raised(old_value: &str, minimum: u64) -> Option<String> {
+fn raised_value(old_value: &str, minimum: u64) -> Option<String> {
     let numbers: Vec<u64> = old_value
         .split_whitespace()
         .map(|number| number.parse().ok())
@@ -140,9 +140,12 @@ mod tests {
 
     #[test]
     fn only_what_is_too_low_is_raised() {
-        assert_eq!(raised("262144", 1_000_000).as_deref(), Some("1000000"));
-        assert_eq!(raised("9223372036854775807", 1_000_000), None);
-        let raised = raised("287838\t383786\t575676", 2_000_000);
+        assert_eq!(
+            raised_value("262144", 1_000_000).as_deref(),
+            Some("1000000")
+        );
+        assert_eq!(raised_value("9223372036854775807", 1_000_000), None);
+        let raised = raised_value("287838\t383786\t575676", 2_000_000);
         assert_eq!(raised.as_deref(), Some("287838\t1500000\t2000000"));
     }
 }

@@ -75,7 +75,7 @@ pub(crate) struct MillionArgs {
 /// Measures and reports.
 pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
-    let plan = Plan::new(args.scale, limits::raise_files()?)?;
+    let plan = Plan::new(args.scale, limits::raise_file_limit()?)?;
     let mut shape = plan.shape(args.connect_rate, args.hold, args.heartbeat)?;
     shape.lag_max = args.lag_max;
 
@@ -131,7 +131,7 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     };
 
     let (mut report, seconds) = load_result?;
-    report.findings = findings::all(&report, &seconds, &observations, &plan);
+    report.findings = findings::evaluate(&report, &seconds, &observations, &plan);
     if let Err(error) = outcome {
         // Report the partial results.
         let message = format!("{error:#}");

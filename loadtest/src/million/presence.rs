@@ -82,8 +82,8 @@ impl PresenceMonitor {
 /// Whether an event is about a device that falls silent.
 fn is_silent(topic: &str) -> bool {
     let id = topic.rsplit('/').next();
-    let nth = id.and_then(|id| id.strip_prefix(PREFIX)?.parse().ok());
-    nth.is_some_and(|nth| falls_silent(nth, 1.0 / f64::from(ONE_IN)))
+    let index = id.and_then(|id| id.strip_prefix(PREFIX)?.parse().ok());
+    index.is_some_and(|index| falls_silent(index, 1.0 / f64::from(ONE_IN)))
 }
 
 async fn subscribe(target: &Target) -> Result<Client> {

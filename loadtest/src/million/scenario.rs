@@ -55,9 +55,9 @@ pub(super) struct Observations {
     /// Total memory use before devices connect. `held_bytes` is the same with all of them
     /// connected.
     pub(super) idle_bytes: u64,
-    pub(super) held_bytes: u64,
+    pub(super) connected_bytes: u64,
     /// Cores that other processes of the machine took while devices were held.
-    pub(super) others_cores: f64,
+    pub(super) other_process_cores: f64,
     /// All devices of the killed gateway reconnected in time.
     pub(super) all_reconnected: bool,
     /// Time until the killed node owned no shard.
@@ -110,11 +110,11 @@ impl Scenario {
         let target = self.nodes.target(self.nodes.count() - 1)?;
         let mut presence = PresenceMonitor::listen(&target).await?;
 
-        controller.phase(HOLD).await?;
+        controller.begin_phase(HOLD).await?;
         let others = Bystanders::now()?;
         controller.wait_until(self.hold_duration, |_| false).await?;
-        observations.held_bytes = self.used_memory()?;
-        observations.others_cores = others.cores_since()?;
+        observations.connected_bytes = self.used_memory()?;
+        observations.other_process_cores = others.cores_since()?;
         self.wait_for_recovery(&mut controller).await?;
 
         let before_kill = presence.offline()?;
@@ -129,7 +129,7 @@ impl Scenario {
         let before_silence = presence.offline()?;
 
         let expected = self.devices / u64::from(ONE_IN);
-        controller.phase(SILENCE).await?;
+        controller.begin_phase(SILENCE).await?;
         controller.cue(Cue::Silence).await?;
         let timeout = self.heartbeat * BEATS_PER_KEEP_ALIVE * 2 + PHASE_TIMEOUT;
         controller
@@ -142,7 +142,7 @@ impl Scenario {
         observations.falsely_offline = presence.offline()?.others + before_silence.silent;
         self.wait_for_recovery(&mut controller).await?;
 
-        controller.phase(CHANGE).await?;
+        controller.begin_phase(CHANGE).await?;
         controller.cue(Cue::Change).await?;
         controller
             .wait_until(PHASE_TIMEOUT, |second| {
@@ -183,7 +183,7 @@ impl Scenario {
         let lost_before = before.count(Count::ConnectionsLost);
         let on_gateway = self.nodes.gauge(OWNERS, CONNECTIONS).await?;
 
-        controller.phase(GATEWAY).await?;
+        controller.begin_phase(GATEWAY).await?;
         self.nodes.kill(OWNERS)?;
         observations.all_reconnected = controller
             .wait_until(PHASE_TIMEOUT, |second| {
@@ -200,8 +200,8 @@ impl Scenario {
     /// It spawns no task, because only this thread is in the network namespace of the nodes.
     async fn read_devices(&self, started: Instant) -> Result<()> {
         let api = self.nodes.api(0)?;
-        let read = async |nth: u64| {
-            let path = format!("/api/v1/devices/{PREFIX}{nth:07}");
+        let read = async |index: u64| {
+            let path = format!("/api/v1/devices/{PREFIX}{index:07}");
             loop {
                 let failure = match http::get(api, &path).await {
                     Ok(response) if response.status == 200 => return Ok(()),
@@ -223,7 +223,7 @@ impl Scenario {
     ) -> Result<()> {
         let victim = OWNERS - 1;
         let node_id = self.nodes.node_id(victim).await?;
-        controller.phase(OWNER).await?;
+        controller.begin_phase(OWNER).await?;
         self.nodes.kill(victim)?;
         let killed_at = Instant::now();
 

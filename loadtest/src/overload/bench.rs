@@ -66,7 +66,7 @@ pub(super) struct RunContext<'a> {
 
 impl<'a> Bench<'a> {
     pub(super) fn new(args: &'a OverloadArgs) -> Result<Self> {
-        limits::raise_files()?;
+        limits::raise_file_limit()?;
         let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
         let folder = args.folder.as_ref().map(absolute).transpose()?;
         let folder = WorkDir::at(folder.as_deref())?;
@@ -152,7 +152,7 @@ impl<'a> Bench<'a> {
     }
 
     /// Slows the nodes from the start of `stage`, and runs until it ends or `timeout` has passed.
-    pub(super) async fn run_slowed(
+    pub(super) async fn run_throttled(
         &mut self,
         shape: &Shape,
         cores: f64,
@@ -177,7 +177,11 @@ impl<'a> Bench<'a> {
 
     /// Measures the connects or the shadow updates per second of a closed-loop shape, and slows the
     /// nodes until that rate is at most `rate_max`.
-    pub(super) async fn capacity(&mut self, probe: &Shape, rate_max: f64) -> Result<Capacity> {
+    pub(super) async fn measure_capacity(
+        &mut self,
+        probe: &Shape,
+        rate_max: f64,
+    ) -> Result<Capacity> {
         let stage = if probe.shadow.is_some() {
             Stage::Measuring
         } else {
@@ -188,13 +192,13 @@ impl<'a> Bench<'a> {
         let mut calibrations = 1;
 
         loop {
-            let (report, seconds) = self.run_slowed(probe, cores, stage, timeout).await?;
+            let (report, seconds) = self.run_throttled(probe, cores, stage, timeout).await?;
             let rate = if stage == Stage::Connecting {
                 rates::connect_rate(&seconds, probe.devices)
             } else {
                 // The first second includes work from before the throttle.
-                let slowed = rates::window(rates::stage(&seconds, stage), 1, u32::MAX);
-                rates::rate(slowed, Count::UpdatesAccepted)
+                let throttled_window = rates::window(rates::stage(&seconds, stage), 1, u32::MAX);
+                rates::rate(throttled_window, Count::UpdatesAccepted)
             };
 
             let text = if cores.is_finite() {
@@ -244,7 +248,7 @@ impl<'a> Bench<'a> {
 }
 
 /// Checks that `count` covers the whole fleet.
-pub(super) fn all_devices(title: &str, count: u64, devices: u32, seconds: f64) -> Finding {
+pub(super) fn all_devices_finding(title: &str, count: u64, devices: u32, seconds: f64) -> Finding {
     Finding::with_target(
         title,
         devices.to_string(),

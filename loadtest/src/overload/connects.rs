@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::{
-    bench::{Bench, all_devices},
+    bench::{Bench, all_devices_finding},
     rates,
 };
 use crate::{
@@ -25,7 +25,7 @@ const PROBE_CONCURRENCY: u32 = 256;
 const PROBE_RATE: f64 = 100_000.0;
 
 /// Returns a closed-loop variant of a shape, which keeps the nodes busy without overloading them.
-fn probe(shape: &Shape) -> Shape {
+fn probe_shape(shape: &Shape) -> Shape {
     Shape {
         devices: PROBE_DEVICES,
         connect_rate: PROBE_RATE,
@@ -38,21 +38,23 @@ fn probe(shape: &Shape) -> Shape {
 /// Connects the same fleet without and with its delay. Devices arrive at the nodes' capacity.
 pub(super) async fn slow_devices(bench: &mut Bench<'_>) -> Result<()> {
     let mut shape = bench.args.shape("slow-devices")?;
-    let capacity = bench.capacity(&probe(&shape), shape.connect_rate).await?;
+    let capacity = bench
+        .measure_capacity(&probe_shape(&shape), shape.connect_rate)
+        .await?;
     shape.connect_rate = capacity.rate;
 
     let mut reference = None;
     for delay in [Span::default(), shape.connection.delay] {
         shape.connection.delay = delay;
         let (report, seconds) = bench
-            .run_slowed(&shape, capacity.cores, Stage::Connecting, Duration::MAX)
+            .run_throttled(&shape, capacity.cores, Stage::Connecting, Duration::MAX)
             .await?;
 
         let elapsed = rates::stage(&seconds, Stage::Connecting)
             .last()
             .map_or(0.0, |second| second.elapsed_seconds);
         let title = format!("devices connected, delay {delay}");
-        bench.findings.push(all_devices(
+        bench.findings.push(all_devices_finding(
             &title,
             report.connected,
             shape.devices,
@@ -78,7 +80,7 @@ pub(super) async fn slow_devices(bench: &mut Bench<'_>) -> Result<()> {
 pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
     let mut shape = bench.args.shape("connect-flood")?;
     let capacity = bench
-        .capacity(&probe(&shape), shape.connect_rate / FACTOR_MAX)
+        .measure_capacity(&probe_shape(&shape), shape.connect_rate / FACTOR_MAX)
         .await?;
     let duration_secs = bench.args.seconds;
 
@@ -86,7 +88,7 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
         shape.connect_rate = capacity.rate * factor;
         shape.devices = (shape.connect_rate * f64::from(duration_secs)).ceil() as u32;
         let (report, seconds) = bench
-            .run_slowed(
+            .run_throttled(
                 &shape,
                 capacity.cores,
                 Stage::Connecting,

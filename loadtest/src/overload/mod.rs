@@ -134,6 +134,6 @@ pub(crate) async fn run(args: OverloadArgs) -> Result<ExitCode> {
     let has_failed = bench
         .findings
         .iter()
-        .any(|finding| finding.kept == Some(false));
+        .any(|finding| finding.has_passed == Some(false));
     Ok(ExitCode::from(u8::from(has_failed)))
 }

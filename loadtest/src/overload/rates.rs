@@ -80,7 +80,7 @@ pub(super) mod tests {
     fn a_stall_misses_the_connect_goal_and_a_late_start_does_not() {
         let is_met = |totals: &[u64]| {
             let rate = connect_rate(&seconds(Count::Connects, totals), 400);
-            goal("connects", rate, 80.0, 100.0).kept.unwrap()
+            goal("connects", rate, 80.0, 100.0).has_passed.unwrap()
         };
         assert!(is_met(&[0, 0, 0, 50, 150, 250, 350, 400, 400]));
         assert!(is_met(&[0, 400]));

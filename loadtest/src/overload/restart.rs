@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::{
     OverloadArgs,
-    bench::{Bench, OPEN_ENDED, RunContext, all_devices},
+    bench::{Bench, OPEN_ENDED, RunContext, all_devices_finding},
 };
 use crate::{
     assignment::Cue,
@@ -34,8 +34,9 @@ pub(super) async fn restart(bench: &mut Bench<'_>) -> Result<()> {
     }
 
     let mut findings = Vec::new();
-    let script =
-        async |context: RunContext<'_>| phases(context, args, shape.devices, &mut findings).await;
+    let script = async |context: RunContext<'_>| {
+        run_phases(context, args, shape.devices, &mut findings).await
+    };
     let result = bench.run(&shape, NODES, script).await;
     bench.findings.append(&mut findings);
     let (report, _) = result?;
@@ -59,7 +60,7 @@ fn print_addresses(nodes: &Nodes) -> Result<()> {
     Ok(())
 }
 
-async fn phases(
+async fn run_phases(
     context: RunContext<'_>,
     args: &OverloadArgs,
     devices: u32,
@@ -73,7 +74,7 @@ async fn phases(
     } = context;
     let timeout = args.timeout.duration();
     let mut check = |title, count, start: Instant| {
-        findings.push(all_devices(
+        findings.push(all_devices_finding(
             title,
             count,
             devices,
@@ -92,12 +93,12 @@ async fn phases(
         start,
     );
 
-    controller.phase("hold").await?;
+    controller.begin_phase("hold").await?;
     controller
         .wait_until(args.hold.duration(), |_| false)
         .await?;
 
-    controller.phase("restart").await?;
+    controller.begin_phase("restart").await?;
     let connects = controller.latest()?.count(Count::Connects);
     let start = monitor.across_restart(|| nodes.restart(plan)).await?;
 
@@ -116,7 +117,7 @@ async fn phases(
         start,
     );
 
-    controller.phase("change").await?;
+    controller.begin_phase("change").await?;
     let start = Instant::now();
     controller.cue(Cue::Change).await?;
     controller
@@ -130,7 +131,7 @@ async fn phases(
         start,
     );
 
-    controller.phase("final hold").await?;
+    controller.begin_phase("final hold").await?;
     controller
         .wait_until(args.hold.duration(), |_| false)
         .await?;

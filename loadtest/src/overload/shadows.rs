@@ -35,7 +35,7 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
     let mut shape = bench.args.shape("shadow-burst")?;
     shape.connecting_max = Some(CONNECTING_MAX);
     let capacity = bench
-        .capacity(&probe(&shape), rate_max / BURST_FACTOR)
+        .measure_capacity(&probe(&shape), rate_max / BURST_FACTOR)
         .await?;
 
     let burst_secs = bench.args.seconds;
@@ -50,7 +50,7 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
     let end = STEP_SECONDS + burst_secs;
     let timeout = Duration::from_secs((end + 2 * STEP_SECONDS).into());
     let (report, seconds) = bench
-        .run_slowed(&shape, capacity.cores, Stage::Measuring, timeout)
+        .run_throttled(&shape, capacity.cores, Stage::Measuring, timeout)
         .await?;
 
     // The second with index n ends between n and n + 1 seconds into the measurement.
@@ -77,7 +77,7 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
                 rates::rate(steady_window, Count::UpdatesRejected)
             ),
         ),
-        recovery(before_burst, after_burst, capacity.rate * BASE_FACTOR),
+        recovery_finding(before_burst, after_burst, capacity.rate * BASE_FACTOR),
     ]);
     bench.record(report);
     Ok(())
@@ -99,7 +99,7 @@ fn probe(shape: &Shape) -> Shape {
 }
 
 /// Checks that the base load is served as it was before the burst.
-fn recovery(before: &[SecondStats], after: &[SecondStats], base_rate: f64) -> Finding {
+fn recovery_finding(before: &[SecondStats], after: &[SecondStats], base_rate: f64) -> Finding {
     let latency_max = (2.0 * worst_p99_ms(before)).max(NORMAL_MS);
     let rate_min = base_rate * NORMAL_SHARE;
     let latency = worst_p99_ms(after);
@@ -130,7 +130,10 @@ mod tests {
     #[test]
     fn silence_rejections_and_a_backlog_are_not_normal() {
         let normal = seconds(Count::UpdatesAccepted, &[100, 200]);
-        assert_eq!(recovery(&normal, &normal, 100.0).kept, Some(true));
+        assert_eq!(
+            recovery_finding(&normal, &normal, 100.0).has_passed,
+            Some(true)
+        );
 
         let silent = seconds(Count::UpdatesAccepted, &[100, 100]);
         let mut rejecting = normal.clone();
@@ -138,7 +141,10 @@ mod tests {
         let mut slow = normal.clone();
         slow[1].latencies.entry(Latency::Update).or_default().p99_ms = 6000.0;
         for after in [silent, rejecting, slow] {
-            assert_eq!(recovery(&normal, &after, 100.0).kept, Some(false));
+            assert_eq!(
+                recovery_finding(&normal, &after, 100.0).has_passed,
+                Some(false)
+            );
         }
     }
 }

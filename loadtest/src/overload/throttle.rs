@@ -48,17 +48,17 @@ impl<'a> Throttle<'a> {
         let sleep =
             move |duration| stopped.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
         let cycle = move || {
-            meter.take();
-            let mut paid_until = Instant::now();
+            meter.take_cpu_time();
+            let mut resume_at = Instant::now();
             let mut is_active = true;
             while is_active && sleep(PERIOD.mul_f64(cores.min(1.0))) {
                 signal(Signal::STOP);
-                paid_until += meter.take().div_f64(cores);
+                resume_at += meter.take_cpu_time().div_f64(cores);
                 let now = Instant::now();
-                is_active = sleep((paid_until - now).min(PAUSE_MAX));
+                is_active = sleep((resume_at - now).min(PAUSE_MAX));
                 signal(Signal::CONT);
                 // Idle nodes save no time for later.
-                paid_until = paid_until.max(now);
+                resume_at = resume_at.max(now);
             }
         };
 
@@ -79,7 +79,7 @@ struct CpuMeter {
 
 impl CpuMeter {
     /// Returns the CPU time since the last call.
-    fn take(&mut self) -> Duration {
+    fn take_cpu_time(&mut self) -> Duration {
         let folders = self
             .pids
             .iter()

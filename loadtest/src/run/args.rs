@@ -142,13 +142,13 @@ impl RunArgs {
 
 impl Changes {
     pub(crate) fn apply(self, shape: &mut Shape) -> Result<()> {
-        change(&mut shape.devices, self.devices);
-        change(&mut shape.connect_rate, self.connect_rate);
-        change(&mut shape.heartbeat.every, self.heartbeat);
-        change(&mut shape.keep_alive, self.keep_alive);
-        change(&mut shape.duration, self.duration);
-        change(&mut shape.connection.delay, self.delay);
-        change(&mut shape.lag_max, self.lag_max);
+        override_value(&mut shape.devices, self.devices);
+        override_value(&mut shape.connect_rate, self.connect_rate);
+        override_value(&mut shape.heartbeat.every, self.heartbeat);
+        override_value(&mut shape.keep_alive, self.keep_alive);
+        override_value(&mut shape.duration, self.duration);
+        override_value(&mut shape.connection.delay, self.delay);
+        override_value(&mut shape.lag_max, self.lag_max);
 
         match self.updates_per_hour {
             Some(rate) if rate > 0.0 => {
@@ -162,13 +162,13 @@ impl Changes {
             None => {},
         }
         if let Some(shadow) = &mut shape.shadow {
-            change(&mut shadow.bytes, self.report_bytes);
+            override_value(&mut shadow.bytes, self.report_bytes);
         }
         Ok(())
     }
 }
 
-fn change<T>(value: &mut T, new_value: Option<T>) {
+fn override_value<T>(value: &mut T, new_value: Option<T>) {
     if let Some(new_value) = new_value {
         *value = new_value;
     }

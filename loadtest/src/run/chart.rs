@@ -50,7 +50,7 @@ pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &
         } else {
             (x - 4.0, "end")
         };
-        put(
+        append_fmt(
             &mut svg,
             format_args!(
                 r#"<line class="stage" x1="{x:.1}" x2="{x:.1}" y1="{TOP}" y2="{bottom}"/><text x="{label_x:.1}" y="{top}" text-anchor="{anchor}">{name}</text>"#
@@ -58,7 +58,7 @@ pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &
         );
     }
 
-    for (nth, line) in lines.iter().enumerate() {
+    for (index, line) in lines.iter().enumerate() {
         let points = downsample(&line.points).into_iter();
         let points = points.map(|(x, value)| format!("{:.1},{:.1}", plane.x(x), plane.y(value)));
         let mut points: Vec<_> = points.collect();
@@ -69,10 +69,10 @@ pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &
 
         let points = points.join(" ");
         let name = line.name;
-        put(
+        append_fmt(
             &mut svg,
             format_args!(
-                r#"<polyline class="line l{nth}" points="{points}"><title>{name}</title></polyline>"#
+                r#"<polyline class="line l{index}" points="{points}"><title>{name}</title></polyline>"#
             ),
         );
     }
@@ -94,8 +94,8 @@ impl Plane {
             scale,
             end,
             ticks: match scale {
-                Scale::Linear => linear(highest),
-                Scale::Logarithmic => logarithmic(lowest, highest),
+                Scale::Linear => linear_ticks(highest),
+                Scale::Logarithmic => logarithmic_ticks(lowest, highest),
             },
         }
     }
@@ -122,9 +122,9 @@ impl Plane {
 
         for tick in &self.ticks {
             let position = self.y(*tick);
-            let label = short(*tick);
+            let label = format_compact(*tick);
             let middle = position + 4.0;
-            put(
+            append_fmt(
                 &mut svg,
                 format_args!(
                     r#"<line class="grid" x1="{LEFT}" x2="{right}" y1="{position:.1}" y2="{position:.1}"/><text class="y" x="{label_x}" y="{middle:.1}">{label}</text>"#
@@ -132,13 +132,13 @@ impl Plane {
             );
         }
 
-        for tick in linear(self.end)
+        for tick in linear_ticks(self.end)
             .into_iter()
             .filter(|tick| *tick <= self.end)
         {
             let position = self.x(tick);
-            let label = short(tick);
-            put(
+            let label = format_compact(tick);
+            append_fmt(
                 &mut svg,
                 format_args!(r#"<text class="x" x="{position:.1}" y="{label_y}">{label} s</text>"#),
             );
@@ -147,7 +147,7 @@ impl Plane {
     }
 }
 
-fn put(svg: &mut String, part: fmt::Arguments<'_>) {
+fn append_fmt(svg: &mut String, part: fmt::Arguments<'_>) {
     svg.write_fmt(part)
         .expect("writing to a String cannot fail");
 }
@@ -160,7 +160,7 @@ fn downsample(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 }
 
 /// From 0 to at least `highest` in three to six round steps.
-fn linear(highest: f64) -> Vec<f64> {
+fn linear_ticks(highest: f64) -> Vec<f64> {
     let highest = if highest > 0.0 { highest } else { 1.0 };
     let power = 10_f64.powf((highest / 5.0).log10().floor());
     let steps = [1.0, 2.0, 5.0, 10.0].map(|step| step * power);
@@ -177,7 +177,7 @@ fn linear(highest: f64) -> Vec<f64> {
 }
 
 /// Powers of ten around the values.
-fn logarithmic(lowest: f64, highest: f64) -> Vec<f64> {
+fn logarithmic_ticks(lowest: f64, highest: f64) -> Vec<f64> {
     if highest <= 0.0 {
         return vec![0.1, 1.0];
     }
@@ -191,7 +191,7 @@ fn logarithmic(lowest: f64, highest: f64) -> Vec<f64> {
 }
 
 /// A number with at most four digits and a unit.
-pub(super) fn short(value: f64) -> String {
+pub(super) fn format_compact(value: f64) -> String {
     let (value, unit) = match value {
         v if v >= 1e9 => (v / 1e9, "G"),
         v if v >= 1e6 => (v / 1e6, "M"),
@@ -221,20 +221,23 @@ mod tests {
 
     #[test]
     fn steps_are_round_and_hold_all_values() {
-        let ticks: Vec<_> = linear(10.0).into_iter().map(short).collect();
+        let ticks: Vec<_> = linear_ticks(10.0).into_iter().map(format_compact).collect();
         assert_eq!(ticks, ["0", "2", "4", "6", "8", "10"]);
         for highest in [0.0, 0.3, 1.0, 7.0, 33.0, 20_000.0, 1e6] {
-            let ticks = linear(highest);
+            let ticks = linear_ticks(highest);
             assert!((3..=7).contains(&ticks.len()), "{highest}: {ticks:?}");
             assert!(*ticks.last().unwrap() >= highest);
         }
-        let ticks: Vec<_> = logarithmic(0.3, 250.0).into_iter().map(short).collect();
+        let ticks: Vec<_> = logarithmic_ticks(0.3, 250.0)
+            .into_iter()
+            .map(format_compact)
+            .collect();
         assert_eq!(ticks, ["0.1", "1", "10", "100", "1000"]);
     }
 
     #[test]
     fn numbers_are_short() {
-        let written = [0.0, 0.25, 3.12, 250.0, 9999.0, 12_500.0, 2e6].map(short);
+        let written = [0.0, 0.25, 3.12, 250.0, 9999.0, 12_500.0, 2e6].map(format_compact);
         assert_eq!(written, ["0", "0.25", "3.1", "250", "9999", "12.5k", "2M"]);
     }
 

@@ -65,7 +65,7 @@ pub(crate) fn control_channel() -> (RunController, ControlReceiver) {
 
 impl RunController {
     /// Begins the next phase. What is done after this belongs to it.
-    pub(crate) async fn phase(&self, name: &'static str) -> Result<()> {
+    pub(crate) async fn begin_phase(&self, name: &'static str) -> Result<()> {
         self.send(RunCommand::Phase(name)).await.map(drop)
     }
 

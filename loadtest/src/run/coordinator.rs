@@ -60,13 +60,13 @@ pub(crate) type Lines = Box<dyn Write + Send>;
 impl LoadTest {
     /// Runs to completion. Returns the report and the per-second statistics for charts.
     pub(crate) async fn run(self, lines: &mut Option<Lines>) -> Result<(Report, Vec<SecondStats>)> {
-        let limits = limits::divide(&self.shape, &self.server)?;
+        let limits = limits::plan_workers(&self.shape, &self.server)?;
         eprintln!("{} devices: {}", self.shape.devices, limits.text);
         let assignment = Assignment {
             shape: self.shape.clone(),
             server: self.server,
             prefix: self.prefix,
-            run: rand::random(),
+            run_id: rand::random(),
             worker: 0,
             workers: limits.workers,
             start: now() + Span::from_duration(COMMAND_LEAD_TIME).micros(),
@@ -104,7 +104,7 @@ struct Run {
     /// Start of the measurement. The following fields hold its length and final state.
     measured_from: Instant,
     ends_at: Micros,
-    measured: Duration,
+    measured_duration: Duration,
     connected: u64,
     cost: Option<ServerUsage>,
     connecting_cost: Option<ServerUsage>,
@@ -135,7 +135,7 @@ impl Run {
             stage: Stage::Connecting,
             measured_from: started,
             ends_at: Micros::MAX,
-            measured: Duration::ZERO,
+            measured_duration: Duration::ZERO,
             connected: 0,
             cost: None,
             connecting_cost: None,
@@ -159,7 +159,7 @@ impl Run {
                 },
                 () = sleep_until(self.deadline) => self.advance().await?,
                 _ = seconds.tick() => self.record_second(lines)?,
-                direction = next(&mut self.control) => self.handle_command(direction).await?,
+                direction = next_control_message(&mut self.control) => self.handle_command(direction).await?,
                 _ = interrupted.recv() => self.finish_early().await?,
                 _ = terminated.recv() => self.finish_early().await?,
             }
@@ -257,7 +257,7 @@ impl Run {
         let starts_at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
         self.ends_at = starts_at + duration.micros();
         self.stage = Stage::Measuring;
-        self.connecting_cost = self.spent();
+        self.connecting_cost = self.usage_since_start();
         self.measured_from = Instant::now() + COMMAND_LEAD_TIME;
         self.deadline = self.measured_from + duration.duration();
         self.totals.begin();
@@ -277,14 +277,14 @@ impl Run {
 
     async fn finish(&mut self) -> Result<()> {
         if self.stage == Stage::Measuring {
-            self.measured = self.measured_from.elapsed();
+            self.measured_duration = self.measured_from.elapsed();
         }
         self.stage = Stage::Finishing;
         let disconnect_time = DISCONNECT_TIME * self.shape.devices;
         self.deadline =
             Instant::now() + self.shape.drain.duration() + FINISH_TIMEOUT + disconnect_time;
         self.connected = self.totals.count(Count::Connected);
-        self.cost = self.spent();
+        self.cost = self.usage_since_start();
         self.workers
             .broadcast(WorkerCommand::Finish(self.ends_at.min(now())))
             .await
@@ -302,7 +302,7 @@ impl Run {
 
         let measured = match self.stage {
             Stage::Measuring => self.measured_from.elapsed(),
-            Stage::Connecting | Stage::Finishing => self.measured,
+            Stage::Connecting | Stage::Finishing => self.measured_duration,
         };
         self.terminal.show(&second, measured);
 
@@ -318,7 +318,7 @@ impl Run {
     }
 
     /// Returns the server's resource usage since the start of the run.
-    fn spent(&mut self) -> Option<ServerUsage> {
+    fn usage_since_start(&mut self) -> Option<ServerUsage> {
         let before = self.initial_usage;
         self.server.cost().map(|current| ServerUsage {
             resident_bytes: current.resident_bytes.saturating_sub(before.resident_bytes),
@@ -329,7 +329,7 @@ impl Run {
     fn report(self, limits: String) -> Report {
         let latencies = self.totals.latencies();
         let percentiles = |latency| latencies.get(&latency).copied().unwrap_or_default();
-        let seconds = self.measured.as_secs_f64();
+        let seconds = self.measured_duration.as_secs_f64();
         let accepted = self.totals.count(Count::UpdatesAccepted);
         // The count at the finish may be a second old, which matters if the run ended early.
         let connected = self.connected.max(self.totals.count(Count::Connected));
@@ -348,7 +348,8 @@ impl Run {
             latencies,
             server: self.cost,
             server_connecting: self.connecting_cost,
-            own_bytes_per_device: self.totals.own_bytes() as f64 / f64::from(self.shape.devices),
+            generator_bytes_per_device: self.totals.own_bytes() as f64
+                / f64::from(self.shape.devices),
             valid: self.totals.lag <= self.shape.lag_max.duration(),
             lag_seconds: self.totals.lag.as_secs_f64(),
             causes: Causes::default(),
@@ -361,7 +362,7 @@ impl Run {
 }
 
 /// Receives the next command. Never resolves without a controller.
-async fn next(control: &mut Option<ControlReceiver>) -> Option<ControlMessage> {
+async fn next_control_message(control: &mut Option<ControlReceiver>) -> Option<ControlMessage> {
     match control {
         Some(control) => control.next().await,
         None => std::future::pending().await,

@@ -8,13 +8,17 @@ use serde::Serialize;
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Finding {
     /// Label of the result.
-    pub(crate) what: String,
+    #[serde(rename = "what")]
+    pub(crate) title: String,
     /// The target. Empty for an informational value.
-    pub(crate) promised: String,
+    #[serde(rename = "promised")]
+    pub(crate) target: String,
     /// The measured value.
-    pub(crate) came: String,
+    #[serde(rename = "came")]
+    pub(crate) actual: String,
     /// `Some(true)` if the target was met.
-    pub(crate) kept: Option<bool>,
+    #[serde(rename = "kept")]
+    pub(crate) has_passed: Option<bool>,
 }
 
 impl Finding {
@@ -26,26 +30,26 @@ impl Finding {
         has_passed: bool,
     ) -> Self {
         Self {
-            what: title.into(),
-            promised: target.into(),
-            came: actual.into(),
-            kept: Some(has_passed),
+            title: title.into(),
+            target: target.into(),
+            actual: actual.into(),
+            has_passed: Some(has_passed),
         }
     }
 
     /// Creates an informational result.
     pub(crate) fn informational(title: impl Into<String>, actual: impl Into<String>) -> Self {
         Self {
-            what: title.into(),
-            promised: String::new(),
-            came: actual.into(),
-            kept: None,
+            title: title.into(),
+            target: String::new(),
+            actual: actual.into(),
+            has_passed: None,
         }
     }
 
     /// Returns the pass or fail symbol.
-    pub(super) const fn mark(&self) -> &'static str {
-        match self.kept {
+    pub(super) const fn status_symbol(&self) -> &'static str {
+        match self.has_passed {
             Some(true) => "✓",
             Some(false) => "✗",
             None => "",
@@ -61,8 +65,8 @@ pub(crate) fn text(findings: &[Finding]) -> String {
             .map(|finding| column(finding).chars().count());
         widths.max().unwrap_or_default().max("promised".len())
     };
-    let title_width = width(|finding| &finding.what);
-    let target_width = width(|finding| &finding.promised);
+    let title_width = width(|finding| &finding.title);
+    let target_width = width(|finding| &finding.target);
 
     let mut text = format!(
         "  {:<title_width$}  {:<target_width$}  came\n",
@@ -72,10 +76,10 @@ pub(crate) fn text(findings: &[Finding]) -> String {
         writeln!(
             text,
             "{:<1} {:<title_width$}  {:<target_width$}  {}",
-            finding.mark(),
-            finding.what,
-            finding.promised,
-            finding.came
+            finding.status_symbol(),
+            finding.title,
+            finding.target,
+            finding.actual
         )
         .expect("writing to a String cannot fail");
     }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{
-    chart::{Line, Scale, draw, short},
+    chart::{Line, Scale, draw, format_compact},
     report::{Report, SecondStats, Stage, name},
     totals::Percentiles,
 };
@@ -74,13 +74,13 @@ fn findings(report: &Report) -> String {
 
     let mut text = "<table><tr><th><th><th>promised<th>came".to_owned();
     for finding in &report.findings {
-        let mark = finding.mark();
-        let title = escape(&finding.what);
-        let target = escape(&finding.promised);
-        let actual = escape(&finding.came);
+        let symbol = finding.status_symbol();
+        let title = escape(&finding.title);
+        let target = escape(&finding.target);
+        let actual = escape(&finding.actual);
         put(
             &mut text,
-            format_args!("<tr><td>{mark}<td>{title}<td>{target}<td>{actual}"),
+            format_args!("<tr><td>{symbol}<td>{title}<td>{target}<td>{actual}"),
         );
     }
     text + "</table>"
@@ -98,7 +98,7 @@ fn tiles(report: &Report) -> String {
     for (latency, percentiles) in &report.latencies {
         if !matches!(latency, Latency::Send) {
             tiles.push((
-                format!("{} ms", short(percentiles.p99_ms)),
+                format!("{} ms", format_compact(percentiles.p99_ms)),
                 format!("{}, 99 %", name(latency)),
             ));
         }
@@ -109,7 +109,7 @@ fn tiles(report: &Report) -> String {
     {
         let bytes_per_device = server.resident_bytes as f64 / f64::from(report.devices.max(1));
         tiles.push((
-            format!("{} B", short(bytes_per_device.round())),
+            format!("{} B", format_compact(bytes_per_device.round())),
             "server memory a device".to_owned(),
         ));
         tiles.push((
@@ -152,7 +152,7 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
             title: "Connected devices",
             scale: Scale::Linear,
             lines: vec![line("connected", seconds, |second| {
-                Some(number(second, Count::Connected))
+                Some(count_as_f64(second, Count::Connected))
             })],
         },
         Chart {
@@ -236,7 +236,7 @@ fn span(before: &SecondStats, after: &SecondStats) -> Option<f64> {
     (span > 0.5).then_some(span)
 }
 
-fn number(second: &SecondStats, count: Count) -> f64 {
+fn count_as_f64(second: &SecondStats, count: Count) -> f64 {
     second.counts.get(&count).copied().unwrap_or_default() as f64
 }
 
@@ -258,7 +258,7 @@ fn line<'a>(
 fn rate<'a>(name: &'a str, seconds: &[SecondStats], count: Count) -> Line<'a> {
     let points = seconds.windows(2).filter_map(|pair| {
         let [before, after] = pair else { return None };
-        let increase = number(after, count) - number(before, count);
+        let increase = count_as_f64(after, count) - count_as_f64(before, count);
         let span = span(before, after)?;
         Some((after.elapsed_seconds, increase / span))
     });
@@ -273,7 +273,8 @@ fn legend(lines: &[Line<'_>]) -> String {
         return String::new();
     }
     let names = lines.iter().enumerate();
-    let keys = names.map(|(nth, line)| format!("<span class=\"key l{nth}\">{}</span>", line.name));
+    let keys =
+        names.map(|(index, line)| format!("<span class=\"key l{index}\">{}</span>", line.name));
     keys.collect::<Vec<_>>().concat()
 }
 
@@ -324,7 +325,7 @@ fn tables(report: &Report) -> String {
             "<h2>What was played</h2><pre>{}</pre><p>{}; {:.0} bytes of memory for each device in the load generator.</p>",
             escape(&shape),
             escape(&report.limits),
-            report.own_bytes_per_device
+            report.generator_bytes_per_device
         ),
     );
     text

@@ -20,7 +20,8 @@ pub(crate) struct Phase {
     pub(crate) counts: BTreeMap<Count, u64>,
     /// Lost connections by server index, including those of checkers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) lost_from: BTreeMap<u16, u64>,
+    #[serde(rename = "lost_from")]
+    pub(crate) lost_by_server: BTreeMap<u16, u64>,
     pub(crate) latencies: BTreeMap<Latency, Percentiles>,
     /// The server's CPU time during the phase, and its memory at the end.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,7 +45,7 @@ struct ActivePhase {
     name: &'static str,
     started: Instant,
     counts: BTreeMap<Count, u64>,
-    lost_from: BTreeMap<u16, u64>,
+    lost_by_server: BTreeMap<u16, u64>,
     server: Option<ServerUsage>,
 }
 
@@ -66,7 +67,7 @@ impl Phases {
             name,
             started: Instant::now(),
             counts: totals.counts(),
-            lost_from: totals.lost_from(),
+            lost_by_server: totals.lost_from(),
             server,
         });
     }
@@ -82,12 +83,12 @@ impl Phases {
             name,
             started,
             counts: before,
-            lost_from,
+            lost_by_server: lost_before,
             server: server_before,
         } = self.current.take()?;
 
         let lost = totals.lost_from().into_iter().map(|(gateway, current)| {
-            let before = lost_from.get(&gateway).copied();
+            let before = lost_before.get(&gateway).copied();
             (gateway, current - before.unwrap_or_default())
         });
         let increases = totals.counts().into_iter().map(|(count, current)| {
@@ -108,7 +109,7 @@ impl Phases {
             name,
             seconds: started.elapsed().as_secs_f64(),
             counts: increases.filter(|(_, increase)| *increase > 0).collect(),
-            lost_from: lost.filter(|(_, increase)| *increase > 0).collect(),
+            lost_by_server: lost.filter(|(_, increase)| *increase > 0).collect(),
             latencies,
             server,
         });

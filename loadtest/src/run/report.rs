@@ -91,7 +91,8 @@ pub(crate) struct Report {
     /// Server usage until all devices were connected.
     pub(crate) server_connecting: Option<ServerUsage>,
     /// Memory that this program itself took for each device.
-    pub(crate) own_bytes_per_device: f64,
+    #[serde(rename = "own_bytes_per_device")]
+    pub(crate) generator_bytes_per_device: f64,
     pub(crate) shape: Shape,
     /// Summary of the machine's limits and their use.
     pub(crate) limits: String,
@@ -194,8 +195,8 @@ impl Report {
             let failed = self
                 .findings
                 .iter()
-                .filter(|finding| finding.kept == Some(false));
-            let failed: Vec<_> = failed.map(|finding| finding.what.as_str()).collect();
+                .filter(|finding| finding.has_passed == Some(false));
+            let failed: Vec<_> = failed.map(|finding| finding.title.as_str()).collect();
             return (!failed.is_empty()).then(|| format!("not as promised: {}", failed.join("; ")));
         }
 

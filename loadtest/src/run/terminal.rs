@@ -104,7 +104,7 @@ impl Terminal {
             bar(progress),
             second.elapsed_seconds,
             self.devices,
-            levels(&self.recent)
+            sparkline(&self.recent)
         );
 
         if !second.latencies.is_empty() {
@@ -161,7 +161,7 @@ fn bar(progress: f64) -> String {
         .collect()
 }
 
-fn levels(values: &VecDeque<u64>) -> String {
+fn sparkline(values: &VecDeque<u64>) -> String {
     let highest = values.iter().copied().max().unwrap_or_default().max(1);
     let level = |value: &u64| {
         let level = value * (LEVELS.len() as u64 - 1) / highest;

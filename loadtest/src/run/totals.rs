@@ -29,8 +29,8 @@ struct Worker {
     is_checking: bool,
     counts: BTreeMap<Count, u64>,
     failures: BTreeMap<String, u64>,
-    lost_from: BTreeMap<u16, u64>,
-    own_bytes: u64,
+    lost_by_server: BTreeMap<u16, u64>,
+    generator_bytes: u64,
 }
 
 /// Latency percentiles in milliseconds.
@@ -73,8 +73,8 @@ impl Totals {
                 is_checking: sample.is_checking,
                 counts: sample.counts,
                 failures: sample.failures,
-                lost_from: sample.lost_from,
-                own_bytes: sample.own_bytes,
+                lost_by_server: sample.lost_by_server,
+                generator_bytes: sample.generator_bytes,
             };
         }
     }
@@ -108,7 +108,7 @@ impl Totals {
 
     /// Returns the lost connections by server index.
     pub(super) fn lost_from(&self) -> BTreeMap<u16, u64> {
-        sum(self.workers.iter().map(|worker| &worker.lost_from))
+        sum(self.workers.iter().map(|worker| &worker.lost_by_server))
     }
 
     /// The most frequent failure.
@@ -120,7 +120,10 @@ impl Totals {
 
     /// Memory that the workers took for their clients.
     pub(super) fn own_bytes(&self) -> u64 {
-        self.workers.iter().map(|worker| worker.own_bytes).sum()
+        self.workers
+            .iter()
+            .map(|worker| worker.generator_bytes)
+            .sum()
     }
 
     /// Forgets the heartbeat latencies and send delays from the time when devices were still connecting.
@@ -136,12 +139,12 @@ impl Totals {
 
     /// Returns and resets the latencies since the last call.
     pub(super) fn recent_latencies(&mut self) -> BTreeMap<Latency, Percentiles> {
-        take(&mut self.recent)
+        take_percentiles(&mut self.recent)
     }
 
     /// Latencies of the phase that ends.
     pub(super) fn phase_latencies(&mut self) -> BTreeMap<Latency, Percentiles> {
-        take(&mut self.phase)
+        take_percentiles(&mut self.phase)
     }
 }
 
@@ -155,7 +158,9 @@ fn sum<'a, T: Clone + Ord + 'a>(
     totals
 }
 
-fn take(histograms: &mut BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Percentiles> {
+fn take_percentiles(
+    histograms: &mut BTreeMap<Latency, Histogram<u64>>,
+) -> BTreeMap<Latency, Percentiles> {
     let percentiles = percentiles_by_latency(histograms);
     histograms.values_mut().for_each(Histogram::reset);
     percentiles

@@ -54,8 +54,8 @@ impl Workers {
 
             assignment.worker = worker;
             send_line(&mut input, &assignment).await?;
-            let nth = worker as usize;
-            readers.spawn(read_samples(nth, output, sender.clone()));
+            let index = worker as usize;
+            readers.spawn(read_samples(index, output, sender.clone()));
             processes.push(process);
             inputs.push(input);
         }

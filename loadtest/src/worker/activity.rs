@@ -77,7 +77,7 @@ pub(super) struct ClientContext<'a> {
     pub(super) pending: &'a mut Pending,
     pub(super) next_id: &'a mut u16,
     /// Set if the client posts its messages instead of speaking MQTT.
-    pub(super) post: Option<&'a shape::Http>,
+    pub(super) http: Option<&'a shape::Http>,
     /// Set by an activity that wants the client to drop its connection.
     pub(super) leave: Option<Leave>,
 }
@@ -113,20 +113,21 @@ impl ClientContext<'_> {
         payload: &[u8],
         pending_ack: PendingAck,
     ) {
-        let expects_ack = qos > 0 || self.post.is_some();
+        let expects_ack = qos > 0 || self.http.is_some();
         let id = expects_ack.then(|| take_id(self.next_id));
         if let Some(id) = id {
             self.pending.add(self.client, id, pending_ack);
         }
 
-        match self.post {
+        match self.http {
             Some(shape::Http { host, path }) => {
                 http::write_post(self.out, host, path, topic, payload);
             },
             None => packet::write_publish(self.out, topic, id, payload),
         }
         self.stats.count(Count::Sent);
-        self.stats.time(Latency::Send, pending_ack.due, self.now);
+        self.stats
+            .record_latency(Latency::Send, pending_ack.due, self.now);
     }
 }
 

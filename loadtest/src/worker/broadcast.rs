@@ -22,16 +22,16 @@ use crate::{
 pub(super) struct Broadcast {
     settings: shape::Broadcast,
     index: u8,
-    run: u32,
+    run_id: u32,
     /// The publishing client, if it belongs to this worker.
     publisher: Option<u32>,
     receivers: Vec<ReceiveState>,
     /// Messages that devices missed before they lost their connection.
     missed: u64,
     /// Highest number that is known to have been published.
-    highest: u32,
+    highest_number: u32,
     due: Micros,
-    finish: Micros,
+    finish_at: Micros,
     payload: Vec<u8>,
 }
 
@@ -58,13 +58,13 @@ impl Broadcast {
 
         Self {
             index,
-            run: assignment.run,
+            run_id: assignment.run_id,
             publisher: (assignment.worker == 0).then(|| assignment.devices()),
             receivers: (0..assignment.devices()).map(state).collect(),
             missed: 0,
-            highest: 0,
+            highest_number: 0,
             due: NEVER,
-            finish: NEVER,
+            finish_at: NEVER,
             payload: vec![b'.'; settings.bytes],
             settings,
         }
@@ -78,7 +78,7 @@ impl Broadcast {
     /// Counts the published messages that connected devices have not received.
     fn missing(&self) -> u64 {
         let missing = self.receivers.iter().map(|state| match state {
-            ReceiveState::All(sequence) => sequence.missing(self.highest).into(),
+            ReceiveState::All(sequence) => sequence.missing(self.highest_number).into(),
             ReceiveState::Reconnected | ReceiveState::Unchecked | ReceiveState::Unsubscribed => 0,
         });
         missing.sum()
@@ -111,7 +111,7 @@ impl Activity for Broadcast {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.finish = at;
+        self.finish_at = at;
     }
 
     fn needs_checker(&self) -> bool {
@@ -119,7 +119,7 @@ impl Activity for Broadcast {
     }
 
     fn due(&self, client: u32) -> Micros {
-        if self.publisher == Some(client) && self.due < self.finish {
+        if self.publisher == Some(client) && self.due < self.finish_at {
             self.due
         } else {
             NEVER
@@ -127,12 +127,12 @@ impl Activity for Broadcast {
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
-        self.highest += 1;
+        self.highest_number += 1;
         let stamp = Stamp {
-            run: self.run,
+            run_id: self.run_id,
             stream: self.stream(),
             device: 0,
-            number: self.highest,
+            number: self.highest_number,
             due: self.due,
         };
         stamp.write(&mut self.payload);
@@ -159,7 +159,7 @@ impl Activity for Broadcast {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
-        if (stamp.run, stamp.stream) != (self.run, self.stream()) {
+        if (stamp.run_id, stamp.stream) != (self.run_id, self.stream()) {
             return false;
         }
         let Some(state) = self.receivers.get_mut(context.client as usize) else {
@@ -169,7 +169,7 @@ impl Activity for Broadcast {
             return true;
         }
 
-        self.highest = self.highest.max(stamp.number);
+        self.highest_number = self.highest_number.max(stamp.number);
         if let ReceiveState::Reconnected = state {
             *state = ReceiveState::All(Sequence::joined_after(stamp.number.saturating_sub(1)));
         }
@@ -188,7 +188,7 @@ impl Activity for Broadcast {
         context.stats.count(Count::Received);
         context
             .stats
-            .time(Latency::Broadcast, stamp.due, context.now);
+            .record_latency(Latency::Broadcast, stamp.due, context.now);
         true
     }
 
@@ -215,7 +215,7 @@ impl Activity for Broadcast {
         let missed = self.missed + self.missing();
         stats.add(Count::missed(self.settings.qos), missed);
         if self.publisher.is_some() {
-            let overdue = self.finish.saturating_sub(self.due);
+            let overdue = self.finish_at.saturating_sub(self.due);
             stats.add(
                 Count::Overdue,
                 overdue.div_ceil(self.settings.every.micros()),

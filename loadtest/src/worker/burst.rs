@@ -29,7 +29,7 @@ pub(super) struct Burst {
     end: Micros,
     sent: u32,
     /// Updates that got a response or lost their connection.
-    settled: u32,
+    completed: u32,
     topic: String,
     payload: String,
     padding: String,
@@ -44,7 +44,7 @@ impl Burst {
             due: vec![NEVER; assignment.devices() as usize],
             end: NEVER,
             sent: 0,
-            settled: 0,
+            completed: 0,
             topic: String::new(),
             payload: String::new(),
             padding: "x".repeat(shadow.map_or(0, |shadow| shadow.bytes)),
@@ -102,7 +102,9 @@ impl Activity for Burst {
             &self.padding,
             format_args!("{TOKEN_PREFIX}{due}"),
         );
-        context.names.fill(TOPIC, context.client, &mut self.topic);
+        context
+            .names
+            .fill_template(TOPIC, context.client, &mut self.topic);
 
         let pending_ack = PendingAck {
             activity: self.index,
@@ -120,11 +122,13 @@ impl Activity for Burst {
         };
 
         if message.topic.ends_with("/accepted") {
-            self.settled += 1;
+            self.completed += 1;
             context.stats.count(Count::UpdatesAccepted);
-            context.stats.time(Latency::Update, due, context.now);
+            context
+                .stats
+                .record_latency(Latency::Update, due, context.now);
         } else if message.topic.ends_with("/rejected") {
-            self.settled += 1;
+            self.completed += 1;
             context.stats.count(Count::UpdatesRejected);
         }
         true
@@ -133,17 +137,17 @@ impl Activity for Burst {
     fn on_connect(&mut self, _client: u32) {}
 
     fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {
-        self.settled += 1;
+        self.completed += 1;
     }
 
     fn is_drained(&self) -> bool {
-        self.settled >= self.sent
+        self.completed >= self.sent
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         stats.add(
             Count::Unanswered,
-            self.sent.saturating_sub(self.settled).into(),
+            self.sent.saturating_sub(self.completed).into(),
         );
         for due in &self.due {
             self.skip(*due, stats);

@@ -25,7 +25,7 @@ pub(super) struct Churn {
     connection: shape::Connection,
     /// Time of each device's next disconnect.
     due: Vec<Micros>,
-    finish: Micros,
+    finish_at: Micros,
 }
 
 pub(super) enum ChurnKind {
@@ -39,7 +39,7 @@ impl Churn {
             kind,
             connection: assignment.shape.connection.clone(),
             due: vec![NEVER; assignment.devices() as usize],
-            finish: NEVER,
+            finish_at: NEVER,
         }
     }
 }
@@ -65,7 +65,7 @@ impl Activity for Churn {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.finish = at;
+        self.finish_at = at;
     }
 
     fn needs_checker(&self) -> bool {
@@ -74,7 +74,7 @@ impl Activity for Churn {
 
     fn due(&self, client: u32) -> Micros {
         let due = self.due.get(client as usize).copied();
-        due.filter(|due| *due < self.finish).unwrap_or(NEVER)
+        due.filter(|due| *due < self.finish_at).unwrap_or(NEVER)
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {

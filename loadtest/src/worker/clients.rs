@@ -124,12 +124,12 @@ impl Clients {
         let mut wheel = Wheel::new(count, now());
         let clients = (0..count as u32).map(|client| {
             // The checker comes first, and devices at the pace of the whole fleet.
-            let nth = if client == names.checker() {
+            let fleet_index = if client == names.checker() {
                 0
             } else {
                 names.fleet_index(client)
             };
-            let offset = f64::from(nth) / assignment.shape.connect_rate * SECOND as f64;
+            let offset = f64::from(fleet_index) / assignment.shape.connect_rate * SECOND as f64;
             let connect_at = (assignment.start + offset as Micros).next_multiple_of(TICK);
             wheel.schedule(client, connect_at);
 
@@ -278,7 +278,8 @@ impl Clients {
         for client in 0..self.table.len() as u32 {
             while let Some(pending_ack) = self.pending.take_any(client) {
                 self.stats.count(Count::Unanswered);
-                self.stats.time(Latency::Acknowledge, pending_ack.due, now);
+                self.stats
+                    .record_latency(Latency::Acknowledge, pending_ack.due, now);
                 self.activities[pending_ack.activity as usize]
                     .on_unacknowledged(client, pending_ack);
             }
@@ -287,7 +288,7 @@ impl Clients {
             {
                 // Ignore errors, because the server may be gone.
                 let _gone = self.streams.write(client, &socket, &packet::DISCONNECT);
-                let _gone = self.streams.release(client, &socket, NEVER);
+                let _gone = self.streams.flush_delayed(client, &socket, NEVER);
             }
         }
 
@@ -348,7 +349,7 @@ impl Clients {
         if let Some(socket) = &state.socket
             && self.streams.delayed.due(client) <= now
         {
-            let result = self.streams.release(client, socket, now);
+            let result = self.streams.flush_delayed(client, socket, now);
             // A silent client has left epoll, and notices no error.
             if state.phase != Phase::Silent {
                 result?;

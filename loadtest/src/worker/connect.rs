@@ -27,7 +27,7 @@ impl Clients {
     pub(super) fn dial(&mut self, client: u32) -> Result<()> {
         let now = now();
         let Assignment {
-            run,
+            run_id,
             worker,
             ref server,
             ..
@@ -36,16 +36,16 @@ impl Clients {
         let is_http = self.is_http(client);
 
         let state = &mut self.table[client as usize];
-        let nth = self.names.fleet_index(client);
+        let fleet_index = self.names.fleet_index(client);
         let address = match server.http {
             Some(address) if is_http => address,
             _ => {
-                let index = choose_server(nth, state.failures, server.addresses.len());
+                let index = choose_server(fleet_index, state.failures, server.addresses.len());
                 state.server = index as u16;
                 server.addresses[index]
             },
         };
-        let source = socket::source(run, worker, client, state.attempts);
+        let source = socket::source(run_id, worker, client, state.attempts);
         state.attempts = state.attempts.wrapping_add(1);
 
         let mut timeout = self.assignment.shape.connection.timeout.micros();
@@ -139,7 +139,7 @@ impl Clients {
         filters.sort_unstable();
         filters.dedup();
         if filters.is_empty() {
-            return self.ready(client, now);
+            return self.on_ready(client, now);
         }
 
         let id = take_id(&mut self.client_mut(client).next_id);
@@ -147,7 +147,7 @@ impl Clients {
         self.client_mut(client).phase = Phase::Subscribing;
     }
 
-    pub(super) fn ready(&mut self, client: u32, now: Micros) {
+    pub(super) fn on_ready(&mut self, client: u32, now: Micros) {
         let jitter = rand::rng().random_range(0..self.ping_interval);
         let is_slow = self.assignment.is_slow(client);
         let is_http = self.is_http(client);
@@ -170,7 +170,7 @@ impl Clients {
         let connect_start = state.connect_start;
         let dialed_at = state.dialed_at;
         if !state.was_ready {
-            self.limiter.ended(dialed_at, now, true);
+            self.limiter.record_connect_end(dialed_at, now, true);
         }
 
         let state = self.client_mut(client);
@@ -187,7 +187,7 @@ impl Clients {
             self.stats.count(Count::Connects);
             let has_resumed = self.streams.has_resumed(client);
             self.stats.add(Count::Resumed, has_resumed.into());
-            self.stats.time(latency, connect_start, now);
+            self.stats.record_latency(latency, connect_start, now);
         }
     }
 
@@ -241,7 +241,7 @@ impl Clients {
         let phase = std::mem::replace(&mut state.phase, Phase::Disconnected);
         if phase.is_connecting() && !state.was_ready {
             let dialed_at = state.dialed_at;
-            self.limiter.ended(dialed_at, now(), false);
+            self.limiter.record_connect_end(dialed_at, now(), false);
         }
 
         let was_ready = phase == Phase::Ready;
@@ -269,7 +269,7 @@ impl Clients {
             Count::ConnectsFailed
         };
         self.stats.count(counter);
-        self.stats.fail(error);
+        self.stats.record_failure(error);
 
         let connection = &self.assignment.shape.connection;
         let state = &mut self.table[client as usize];
@@ -285,14 +285,14 @@ impl Clients {
 
 /// Selects the server for a device after `failures` failures. The devices of a failed server spread
 /// over all others. Each tries them in turn, then its own again.
-fn choose_server(nth: u32, failures: u32, servers: usize) -> usize {
-    let nth = nth as usize;
+fn choose_server(fleet_index: u32, failures: u32, servers: usize) -> usize {
+    let fleet_index = fleet_index as usize;
     let failures = failures as usize;
     if failures.is_multiple_of(servers) {
-        return nth % servers;
+        return fleet_index % servers;
     }
     let others = servers - 1;
-    (nth + 1 + (nth / servers + failures - 1) % others) % servers
+    (fleet_index + 1 + (fleet_index / servers + failures - 1) % others) % servers
 }
 
 /// Describes a CONNACK return code.

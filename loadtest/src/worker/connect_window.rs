@@ -61,7 +61,12 @@ impl ConnectLimiter {
     }
 
     /// Records the result of an attempt that started at `dialed_at`.
-    pub(super) fn ended(&mut self, dialed_at: Micros, now: Micros, is_connected: bool) {
+    pub(super) fn record_connect_end(
+        &mut self,
+        dialed_at: Micros,
+        now: Micros,
+        is_connected: bool,
+    ) {
         self.in_flight -= 1;
         let Some(max) = self.max else { return };
 
@@ -100,7 +105,7 @@ mod tests {
                 dialed.push_back(now);
             }
             now += SECOND / capacity;
-            pace.ended(dialed.pop_front().unwrap(), now, true);
+            pace.record_connect_end(dialed.pop_front().unwrap(), now, true);
         }
         dialed.len()
     }

@@ -22,7 +22,7 @@ impl DelayQueue {
     }
 
     /// Queues the output of a delayed client. Returns the bytes to send immediately.
-    pub(super) fn pass<'a>(&mut self, client: u32, bytes: &'a [u8]) -> &'a [u8] {
+    pub(super) fn delay_output<'a>(&mut self, client: u32, bytes: &'a [u8]) -> &'a [u8] {
         if self.delay == 0 || client == self.checker || bytes.is_empty() {
             return bytes;
         }

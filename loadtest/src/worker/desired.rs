@@ -32,9 +32,9 @@ const REPORT: &str = "report-";
 pub(super) struct Desired {
     settings: shape::Desired,
     index: u8,
-    run: u32,
+    run_id: u32,
     stream: u32,
-    app: u32,
+    app_client: u32,
     /// Scheduled time of the change.
     change_at: Micros,
     finish_at: Micros,
@@ -52,14 +52,14 @@ impl Desired {
         Self {
             settings,
             index,
-            run: assignment.run,
+            run_id: assignment.run_id,
             stream: stream(assignment.worker, index),
-            app: assignment.devices(),
+            app_client: assignment.devices(),
             change_at: NEVER,
             finish_at: NEVER,
             processed: 0,
             is_targeted: (0..assignment.devices())
-                .map(|device| assignment.is_changed(device))
+                .map(|device| assignment.gets_desired_changes(device))
                 .collect(),
             has_applied: vec![false; assignment.devices() as usize],
             topic: String::new(),
@@ -82,29 +82,29 @@ impl Desired {
         token_prefix: &str,
         context: &mut ClientContext<'_>,
     ) {
-        let run = self.run;
+        let run_id = self.run_id;
         self.payload.clear();
         write!(
             self.payload,
-            r#"{{"state":{{"{section}":{{"setting":{run}}}}},"clientToken":"{token_prefix}{run}"}}"#
+            r#"{{"state":{{"{section}":{{"setting":{run_id}}}}},"clientToken":"{token_prefix}{run_id}"}}"#
         )
         .expect("writing to a String cannot fail");
 
-        context.names.fill(SHADOW, device, &mut self.topic);
+        context.names.fill_template(SHADOW, device, &mut self.topic);
         context.publish(&self.topic, 1, self.payload.as_bytes(), self.pending_ack());
     }
 
     fn publish_stamp(&mut self, device: u32, topic: &str, context: &mut ClientContext<'_>) {
         let mut payload = [0; STAMP_BYTES];
         let stamp = Stamp {
-            run: self.run,
+            run_id: self.run_id,
             stream: self.stream,
             device,
             number: 1,
             due: self.change_at,
         };
         stamp.write(&mut payload);
-        context.names.fill(topic, device, &mut self.topic);
+        context.names.fill_template(topic, device, &mut self.topic);
         context.publish(&self.topic, 1, &payload, self.pending_ack());
     }
 
@@ -118,7 +118,7 @@ impl Desired {
             context.stats.count(Count::Followed);
             context
                 .stats
-                .time(Latency::Follow, self.change_at, context.now);
+                .record_latency(Latency::Follow, self.change_at, context.now);
         }
     }
 
@@ -128,12 +128,12 @@ impl Desired {
         context: &mut ClientContext<'_>,
     ) -> bool {
         let payload = std::str::from_utf8(message.payload).unwrap_or_default();
-        let run = self.run;
-        let has_token = |prefix: &str| payload.contains(&format!("\"{prefix}{run}\""));
+        let run_id = self.run_id;
+        let has_token = |prefix: &str| payload.contains(&format!("\"{prefix}{run_id}\""));
 
         if message.topic.ends_with("/shadow/update/delta") {
             // A delta has the token of the request that caused it.
-            if has_token(CHANGE) || payload.contains(&format!("\"setting\":{run}")) {
+            if has_token(CHANGE) || payload.contains(&format!("\"setting\":{run_id}")) {
                 self.publish_shadow(context.client, "reported", REPORT, context);
             }
             return true;
@@ -154,11 +154,11 @@ impl Desired {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
-        if (stamp.run, stamp.stream) != (self.run, self.stream) {
+        if (stamp.run_id, stamp.stream) != (self.run_id, self.stream) {
             return false;
         }
 
-        if context.client == self.app {
+        if context.client == self.app_client {
             self.mark_applied(stamp.device, context);
         } else {
             self.publish_stamp(context.client, REPORTED, context);
@@ -190,7 +190,7 @@ impl Activity for Desired {
     }
 
     fn due(&self, client: u32) -> Micros {
-        let has_remaining = client == self.app && self.processed < self.app;
+        let has_remaining = client == self.app_client && self.processed < self.app_client;
         if has_remaining && self.change_at < self.finish_at {
             self.change_at
         } else {
@@ -217,14 +217,14 @@ impl Activity for Desired {
         }
 
         match self.settings.via {
-            Via::Shadow if client != self.app => {
-                names.fill(SHADOW, client, &mut filter);
+            Via::Shadow if client != self.app_client => {
+                names.fill_template(SHADOW, client, &mut filter);
                 filters.extend(["delta", "accepted"].map(|kind| format!("{filter}/{kind}")));
             },
             Via::Shadow => {},
-            Via::Topics if client == self.app => filters.push(Names::filter(REPORTED)),
+            Via::Topics if client == self.app_client => filters.push(Names::filter(REPORTED)),
             Via::Topics => {
-                names.fill(DESIRED, client, &mut filter);
+                names.fill_template(DESIRED, client, &mut filter);
                 filters.push(filter);
             },
         }

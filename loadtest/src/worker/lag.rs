@@ -20,7 +20,7 @@ impl ActiveTime {
 }
 
 pub(super) struct Lag {
-    caught_up: Micros,
+    caught_up_at: Micros,
     /// Sum of the lags before `caught_up`.
     total: Micros,
     longest: Micros,
@@ -29,7 +29,7 @@ pub(super) struct Lag {
 impl Lag {
     pub(super) const fn new(now: Micros) -> Self {
         Self {
-            caught_up: now,
+            caught_up_at: now,
             total: 0,
             longest: 0,
         }
@@ -39,7 +39,7 @@ impl Lag {
     pub(super) fn catch_up(&mut self, now: Micros) {
         self.longest = self.longest(now);
         self.total += self.current(now);
-        self.caught_up = now;
+        self.caught_up_at = now;
     }
 
     pub(super) fn longest(&self, now: Micros) -> Micros {
@@ -51,7 +51,7 @@ impl Lag {
     }
 
     const fn current(&self, now: Micros) -> Micros {
-        now.saturating_sub(self.caught_up + TOLERANCE)
+        now.saturating_sub(self.caught_up_at + TOLERANCE)
     }
 }
 

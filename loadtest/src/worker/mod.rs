@@ -121,7 +121,7 @@ pub(crate) fn run() -> Result<()> {
         sample_due: now() + SECOND,
         drain_deadline: None,
         drain_start: ActiveTime::default(),
-        resident,
+        baseline_resident: resident,
         is_oversubscribed,
     }
     .run()
@@ -138,7 +138,7 @@ struct Worker {
     drain_deadline: Option<Micros>,
     drain_start: ActiveTime,
     /// Memory before there were clients.
-    resident: u64,
+    baseline_resident: u64,
     /// See [`scheduling`].
     is_oversubscribed: bool,
 }
@@ -262,7 +262,7 @@ impl Worker {
     fn send_sample(&mut self, is_last: bool) -> Result<()> {
         let mut sample = self.clients.sample();
         sample.is_last = is_last;
-        sample.own_bytes = resident()?.saturating_sub(self.resident);
+        sample.generator_bytes = resident()?.saturating_sub(self.baseline_resident);
         let mut line = serde_json::to_vec(&sample)?;
         line.push(b'\n');
         // Ignore a broken pipe, because the parent may have exited.

@@ -45,10 +45,10 @@ impl Names {
     }
 
     /// Writes a device's topic.
-    pub(super) fn fill(&self, topic: &str, device: u32, out: &mut String) {
+    pub(super) fn fill_template(&self, topic: &str, device: u32, out: &mut String) {
         out.clear();
-        for (nth, part) in topic.split(DEVICE).enumerate() {
-            if nth > 0 {
+        for (index, part) in topic.split(DEVICE).enumerate() {
+            if index > 0 {
                 self.write(device, out);
             }
             out.push_str(part);
@@ -76,9 +76,9 @@ mod tests {
             devices: 10,
         };
         let mut topic = String::new();
-        names.fill("a/{device}/b", 2, &mut topic);
+        names.fill_template("a/{device}/b", 2, &mut topic);
         assert_eq!(topic, "a/load-0000007/b");
-        names.fill("a", 2, &mut topic);
+        names.fill_template("a", 2, &mut topic);
         assert_eq!(topic, "a");
         assert_eq!(Names::filter("a/x{device}/b"), "a/+/b");
     }

@@ -34,7 +34,7 @@ pub(super) struct Message<'a> {
 
 /// Parses the first packet and returns it with its length, or `None` if it is incomplete.
 pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
-    let Some((body, kind)) = frame(bytes)? else {
+    let Some((body, kind)) = read_fixed_header(bytes)? else {
         return Ok(None);
     };
     let end = body.end;
@@ -44,7 +44,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
 
     let packet = match (kind >> 4, body) {
         (2, [_, code]) => Packet::ConnAck(*code),
-        (3, body) => Packet::Publish(message(kind, body)?),
+        (3, body) => Packet::Publish(read_publish(kind, body)?),
         (4, [high, low]) => Packet::PubAck(u16::from_be_bytes([*high, *low])),
         (9, [_, _, codes @ ..]) => Packet::SubAck(codes),
         (13, []) => Packet::PingResp,
@@ -54,7 +54,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
 }
 
 /// Returns the body range and the first byte of the first packet.
-fn frame(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
+fn read_fixed_header(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
     let Some((kind, rest)) = bytes.split_first() else {
         return Ok(None);
     };
@@ -77,7 +77,7 @@ fn frame(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
     Ok(None)
 }
 
-fn message(kind: u8, body: &[u8]) -> Result<Message<'_>> {
+fn read_publish(kind: u8, body: &[u8]) -> Result<Message<'_>> {
     let malformed = || anyhow::anyhow!("malformed PUBLISH");
     let (length, rest) = body.split_first_chunk().ok_or_else(malformed)?;
     let length = usize::from(u16::from_be_bytes(*length));
@@ -122,7 +122,7 @@ impl Connect<'_> {
         ];
         let length: usize = parts.iter().flatten().map(|part| 2 + part.len()).sum();
 
-        header(out, 0x10, 10 + length);
+        write_fixed_header(out, 0x10, 10 + length);
         text(out, "MQTT");
         let clean_session = u8::from(!self.is_persistent) << 1;
         // A will has QoS 1.
@@ -133,7 +133,7 @@ impl Connect<'_> {
         out.extend(self.keep_alive_seconds.to_be_bytes());
 
         for part in parts.into_iter().flatten() {
-            field(out, part);
+            write_field(out, part);
         }
     }
 }
@@ -141,7 +141,7 @@ impl Connect<'_> {
 /// Appends a SUBSCRIBE with QoS 1 for all filters.
 pub(super) fn write_subscribe(out: &mut Vec<u8>, id: u16, filters: &[String]) {
     let length: usize = filters.iter().map(|filter| 3 + filter.len()).sum();
-    header(out, 0x82, 2 + length);
+    write_fixed_header(out, 0x82, 2 + length);
     out.extend(id.to_be_bytes());
     for filter in filters {
         text(out, filter);
@@ -153,7 +153,7 @@ pub(super) fn write_subscribe(out: &mut Vec<u8>, id: u16, filters: &[String]) {
 pub(super) fn write_publish(out: &mut Vec<u8>, topic: &str, id: Option<u16>, payload: &[u8]) {
     let qos = u8::from(id.is_some()) << 1;
     let id_length = if id.is_some() { 2 } else { 0 };
-    header(out, 0x30 | qos, 2 + topic.len() + id_length + payload.len());
+    write_fixed_header(out, 0x30 | qos, 2 + topic.len() + id_length + payload.len());
     text(out, topic);
     if let Some(id) = id {
         out.extend(id.to_be_bytes());
@@ -170,7 +170,7 @@ pub(super) fn write_puback(out: &mut Vec<u8>, id: u16) {
 pub(super) const PINGREQ: [u8; 2] = [0xc0, 0];
 pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
 
-fn header(out: &mut Vec<u8>, kind: u8, mut length: usize) {
+fn write_fixed_header(out: &mut Vec<u8>, kind: u8, mut length: usize) {
     out.push(kind);
     loop {
         let has_more = length > 0x7f;
@@ -183,10 +183,10 @@ fn header(out: &mut Vec<u8>, kind: u8, mut length: usize) {
 }
 
 fn text(out: &mut Vec<u8>, text: &str) {
-    field(out, text.as_bytes());
+    write_field(out, text.as_bytes());
 }
 
-fn field(out: &mut Vec<u8>, bytes: &[u8]) {
+fn write_field(out: &mut Vec<u8>, bytes: &[u8]) {
     let length = u16::try_from(bytes.len()).expect("names and topics are checked to be short");
     out.extend(length.to_be_bytes());
     out.extend(bytes);

@@ -24,23 +24,23 @@ struct Entry {
 pub(super) struct Pending {
     entries: Vec<Entry>,
     /// Head of the free list.
-    free: u32,
+    free_head: u32,
     /// Head of each client's list.
-    first: Vec<u32>,
+    heads: Vec<u32>,
 }
 
 impl Pending {
     pub(super) fn new(clients: usize) -> Self {
         Self {
             entries: Vec::new(),
-            free: NONE,
-            first: vec![NONE; clients],
+            free_head: NONE,
+            heads: vec![NONE; clients],
         }
     }
 
     /// Counts a client's unacknowledged messages.
     pub(super) fn count(&self, client: u32) -> usize {
-        let mut index = self.first[client as usize];
+        let mut index = self.heads[client as usize];
         let mut count = 0;
         while index != NONE {
             count += 1;
@@ -50,28 +50,28 @@ impl Pending {
     }
 
     pub(super) fn add(&mut self, client: u32, id: u16, pending_ack: PendingAck) {
-        let next = self.first[client as usize];
+        let next = self.heads[client as usize];
         let entry = Entry {
             id,
             pending_ack,
             next,
         };
-        let index = if self.free == NONE {
+        let index = if self.free_head == NONE {
             self.entries.push(entry);
             self.entries.len() as u32 - 1
         } else {
-            let index = self.free;
-            self.free = self.entries[index as usize].next;
+            let index = self.free_head;
+            self.free_head = self.entries[index as usize].next;
             self.entries[index as usize] = entry;
             index
         };
-        self.first[client as usize] = index;
+        self.heads[client as usize] = index;
     }
 
     /// Removes the entry for a packet ID.
     pub(super) fn take(&mut self, client: u32, id: u16) -> Option<PendingAck> {
         let mut previous = NONE;
-        let mut index = self.first[client as usize];
+        let mut index = self.heads[client as usize];
         while index != NONE && self.entries[index as usize].id != id {
             previous = index;
             index = self.entries[index as usize].next;
@@ -81,7 +81,7 @@ impl Pending {
 
     /// Removes any one of a client's entries.
     pub(super) fn take_any(&mut self, client: u32) -> Option<PendingAck> {
-        self.unlink(client, NONE, self.first[client as usize])
+        self.unlink(client, NONE, self.heads[client as usize])
     }
 
     fn unlink(&mut self, client: u32, previous: u32, index: u32) -> Option<PendingAck> {
@@ -92,13 +92,13 @@ impl Pending {
             pending_ack, next, ..
         } = self.entries[index as usize];
         if previous == NONE {
-            self.first[client as usize] = next;
+            self.heads[client as usize] = next;
         } else {
             self.entries[previous as usize].next = next;
         }
 
-        self.entries[index as usize].next = self.free;
-        self.free = index;
+        self.entries[index as usize].next = self.free_head;
+        self.free_head = index;
         Some(pending_ack)
     }
 }

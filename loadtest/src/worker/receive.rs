@@ -57,7 +57,7 @@ impl Clients {
             {
                 rest = &rest[length..];
                 let pending_ack = self.pending.take_any(client);
-                self.acknowledged(pending_ack, now);
+                self.record_ack(pending_ack, now);
             }
         } else {
             while let Some((packet, length)) = packet::read(rest)? {
@@ -66,14 +66,15 @@ impl Clients {
             }
         }
 
-        self.streams.hold(client, rest);
+        self.streams.keep_partial(client, rest);
         Ok(())
     }
 
-    fn acknowledged(&mut self, pending_ack: Option<PendingAck>, now: Micros) {
+    fn record_ack(&mut self, pending_ack: Option<PendingAck>, now: Micros) {
         if let Some(pending_ack) = pending_ack {
             self.stats.count(Count::Acknowledged);
-            self.stats.time(Latency::Acknowledge, pending_ack.due, now);
+            self.stats
+                .record_latency(Latency::Acknowledge, pending_ack.due, now);
             if let Some(activity) = self.activities.get_mut(usize::from(pending_ack.activity)) {
                 activity.on_ack();
             }
@@ -85,15 +86,15 @@ impl Clients {
             Packet::ConnAck(0) => self.on_connack(client, now),
             Packet::ConnAck(code) => bail!("connection refused: {}", connack_error_text(*code)),
             Packet::SubAck(codes) if codes.contains(&0x80) => bail!("subscription refused"),
-            Packet::SubAck(_) => self.ready(client, now),
+            Packet::SubAck(_) => self.on_ready(client, now),
             Packet::PingResp => {
                 if let Some(due) = self.client_mut(client).pending_ping.take() {
-                    self.stats.time(Latency::Ping, due, now);
+                    self.stats.record_latency(Latency::Ping, due, now);
                 }
             },
             Packet::PubAck(id) => {
                 let pending_ack = self.pending.take(client, *id);
-                self.acknowledged(pending_ack, now);
+                self.record_ack(pending_ack, now);
             },
             Packet::Publish(message) => {
                 if let Some(id) = message.id {
@@ -116,7 +117,7 @@ impl Clients {
     ) -> Option<Leave> {
         let http = self.assignment.shape.http.as_ref();
         let mut context = ClientContext {
-            post: http.filter(|_| client != self.names.checker()),
+            http: http.filter(|_| client != self.names.checker()),
             client,
             now,
             active_time: self.lag.active_time(now),

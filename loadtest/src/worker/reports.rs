@@ -24,7 +24,7 @@ pub(super) struct Reports {
     index: u8,
     /// Time of each device's next message.
     due: Vec<Micros>,
-    finish: Micros,
+    finish_at: Micros,
     in_flight: u64,
     topic_template: &'static str,
     topic: String,
@@ -46,7 +46,7 @@ impl Reports {
             interval,
             index,
             due: vec![NEVER; assignment.devices() as usize],
-            finish: NEVER,
+            finish_at: NEVER,
             in_flight: 0,
             topic_template: DEVICE,
             topic: String::new(),
@@ -74,7 +74,7 @@ impl Activity for Reports {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.finish = self.finish.min(at);
+        self.finish_at = self.finish_at.min(at);
     }
 
     fn needs_checker(&self) -> bool {
@@ -83,7 +83,7 @@ impl Activity for Reports {
 
     fn due(&self, client: u32) -> Micros {
         let due = self.due.get(client as usize).copied();
-        due.filter(|due| *due < self.finish).unwrap_or(NEVER)
+        due.filter(|due| *due < self.finish_at).unwrap_or(NEVER)
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
@@ -96,14 +96,14 @@ impl Activity for Reports {
         *due += self.interval;
         self.in_flight += 1;
 
-        let nth = (*due / self.interval) as usize + context.client as usize;
+        let payload_index = (*due / self.interval) as usize + context.client as usize;
         context
             .names
-            .fill(self.topic_template, context.client, &mut self.topic);
+            .fill_template(self.topic_template, context.client, &mut self.topic);
         context.publish(
             &self.topic,
             1,
-            self.payloads[nth % self.payloads.len()].as_bytes(),
+            self.payloads[payload_index % self.payloads.len()].as_bytes(),
             pending_ack,
         );
     }
@@ -125,14 +125,14 @@ impl Activity for Reports {
     }
 
     fn is_drained(&self) -> bool {
-        self.in_flight == 0 && self.due.iter().all(|due| *due >= self.finish)
+        self.in_flight == 0 && self.due.iter().all(|due| *due >= self.finish_at)
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         for due in &self.due {
             stats.add(
                 Count::Overdue,
-                self.finish.saturating_sub(*due).div_ceil(self.interval),
+                self.finish_at.saturating_sub(*due).div_ceil(self.interval),
             );
         }
     }

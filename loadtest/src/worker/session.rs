@@ -33,6 +33,6 @@ pub(super) fn filters(session: &Session, names: &Names, client: u32) -> Vec<Stri
 /// Returns `None` for the checker, which is not a device.
 fn device_topic(template: &str, names: &Names, client: u32) -> Option<String> {
     let mut topic = String::new();
-    names.fill(template, client, &mut topic);
+    names.fill_template(template, client, &mut topic);
     (client != names.checker()).then_some(topic)
 }

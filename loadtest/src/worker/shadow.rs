@@ -29,7 +29,7 @@ pub(super) struct Shadow {
     settings: shape::ShadowUpdates,
     index: u8,
     devices: Vec<Device>,
-    finish: Micros,
+    finish_at: Micros,
     topic: String,
     payload: String,
     padding: String,
@@ -60,7 +60,7 @@ impl Shadow {
         Self {
             index,
             devices: vec![device; assignment.devices() as usize],
-            finish: NEVER,
+            finish_at: NEVER,
             topic: String::new(),
             payload: String::new(),
             padding: "x".repeat(settings.bytes),
@@ -72,8 +72,8 @@ impl Shadow {
 impl Activity for Shadow {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         let interval = self.settings.every.micros();
-        for (nth, device) in self.devices.iter_mut().enumerate() {
-            if !assignment.is_steady(nth as u32) {
+        for (index, device) in self.devices.iter_mut().enumerate() {
+            if !assignment.is_steady(index as u32) {
                 continue;
             }
             device.due = first_due(at, interval);
@@ -81,7 +81,7 @@ impl Activity for Shadow {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.finish = at;
+        self.finish_at = at;
     }
 
     fn needs_checker(&self) -> bool {
@@ -95,7 +95,7 @@ impl Activity for Shadow {
         if device.in_flight_due != NEVER {
             return device.deadline;
         }
-        if device.due < self.finish {
+        if device.due < self.finish_at {
             device.due
         } else {
             NEVER
@@ -126,7 +126,9 @@ impl Activity for Shadow {
         let due = device.in_flight_due;
         let number = device.number;
         write_update(&mut self.payload, number, &self.padding, number);
-        context.names.fill(TOPIC, context.client, &mut self.topic);
+        context
+            .names
+            .fill_template(TOPIC, context.client, &mut self.topic);
         let pending_ack = PendingAck {
             activity: self.index,
             number,
@@ -139,7 +141,7 @@ impl Activity for Shadow {
         if client != names.checker() {
             for suffix in ["accepted", "rejected"] {
                 let mut filter = String::new();
-                names.fill(TOPIC, client, &mut filter);
+                names.fill_template(TOPIC, client, &mut filter);
                 filters.push(format!("{filter}/{suffix}"));
             }
         }
@@ -153,7 +155,9 @@ impl Activity for Shadow {
         let Some(device) = self.devices.get_mut(context.client as usize) else {
             return false;
         };
-        if token(message.payload) != Some(device.number) || device.in_flight_due == NEVER {
+        if parse_client_token(message.payload) != Some(device.number)
+            || device.in_flight_due == NEVER
+        {
             context.stats.count(Count::Doubled);
             return true;
         }
@@ -162,7 +166,7 @@ impl Activity for Shadow {
             context.stats.count(Count::UpdatesAccepted);
             context
                 .stats
-                .time(Latency::Update, device.in_flight_due, context.now);
+                .record_latency(Latency::Update, device.in_flight_due, context.now);
         } else {
             context.stats.count(Count::UpdatesRejected);
         }
@@ -181,16 +185,16 @@ impl Activity for Shadow {
 
     fn is_drained(&self) -> bool {
         let mut devices = self.devices.iter();
-        devices.all(|device| device.in_flight_due == NEVER && device.due >= self.finish)
+        devices.all(|device| device.in_flight_due == NEVER && device.due >= self.finish_at)
     }
 
     fn finalize(&mut self, stats: &mut Stats, now: Micros) {
         for device in &self.devices {
             if device.in_flight_due != NEVER {
                 stats.count(Count::Unanswered);
-                stats.time(Latency::Update, device.in_flight_due, now);
+                stats.record_latency(Latency::Update, device.in_flight_due, now);
             }
-            let overdue = self.finish.saturating_sub(device.due);
+            let overdue = self.finish_at.saturating_sub(device.due);
             stats.add(
                 Count::Overdue,
                 overdue.div_ceil(self.settings.every.micros()),
@@ -210,7 +214,7 @@ pub(super) fn write_update(payload: &mut String, number: u32, padding: &str, tok
 }
 
 /// Extracts the numeric client token from a response.
-fn token(payload: &[u8]) -> Option<u32> {
+fn parse_client_token(payload: &[u8]) -> Option<u32> {
     let text = std::str::from_utf8(payload).ok()?;
     let (_, rest) = text.split_once(r#""clientToken""#)?;
     let rest = rest.trim_start_matches([':', ' ', '"']);
@@ -224,9 +228,12 @@ mod tests {
 
     #[test]
     fn the_client_token_is_found_regardless_of_formatting() {
-        assert_eq!(token(br#"{"a":1,"clientToken":"17","b":2}"#), Some(17));
-        assert_eq!(token(br#"{"clientToken": "8"}"#), Some(8));
-        assert_eq!(token(br#"{"clientToken":"x"}"#), None);
-        assert_eq!(token(b"{}"), None);
+        assert_eq!(
+            parse_client_token(br#"{"a":1,"clientToken":"17","b":2}"#),
+            Some(17)
+        );
+        assert_eq!(parse_client_token(br#"{"clientToken": "8"}"#), Some(8));
+        assert_eq!(parse_client_token(br#"{"clientToken":"x"}"#), None);
+        assert_eq!(parse_client_token(b"{}"), None);
     }
 }

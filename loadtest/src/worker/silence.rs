@@ -25,12 +25,12 @@ use crate::{
 
 pub(super) struct Silence {
     settings: shape::Silence,
-    run: u32,
+    run_id: u32,
     stream: u32,
     /// Silence after which the server should disconnect a client, plus the delay of its last packet.
     timeout: Micros,
     devices: Vec<Device>,
-    finish: Micros,
+    finish_at: Micros,
     names: Names,
 }
 
@@ -67,11 +67,11 @@ impl Silence {
 
         Self {
             settings,
-            run: assignment.run,
+            run_id: assignment.run_id,
             stream: stream(assignment.worker, index),
             timeout,
             devices: (0..assignment.devices()).map(device).collect(),
-            finish: NEVER,
+            finish_at: NEVER,
             names: Names::new(assignment),
         }
     }
@@ -93,7 +93,7 @@ impl Silence {
         }
     }
 
-    fn waiting(&self) -> usize {
+    fn silent_count(&self) -> usize {
         let silent = |device: &&Device| matches!(device, Device::Silent(_));
         self.devices.iter().filter(silent).count()
     }
@@ -117,7 +117,7 @@ impl Activity for Silence {
         }
 
         let stamp = Stamp {
-            run: self.run,
+            run_id: self.run_id,
             stream: self.stream,
             device: client,
             number: 1,
@@ -132,7 +132,7 @@ impl Activity for Silence {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.finish = at;
+        self.finish_at = at;
     }
 
     fn needs_checker(&self) -> bool {
@@ -141,7 +141,7 @@ impl Activity for Silence {
 
     fn due(&self, client: u32) -> Micros {
         match self.devices.get(client as usize) {
-            Some(Device::Speaks(due)) if *due < self.finish => *due,
+            Some(Device::Speaks(due)) if *due < self.finish_at => *due,
             _ => NEVER,
         }
     }
@@ -169,7 +169,7 @@ impl Activity for Silence {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
-        if (stamp.run, stamp.stream) != (self.run, self.stream) {
+        if (stamp.run_id, stamp.stream) != (self.run_id, self.stream) {
             return false;
         }
         let Some(device) = self.devices.get_mut(stamp.device as usize) else {
@@ -184,7 +184,9 @@ impl Activity for Silence {
                 if context.now < deadline {
                     context.stats.count(Count::FalselyOffline);
                 }
-                context.stats.time(Latency::Offline, deadline, context.now);
+                context
+                    .stats
+                    .record_latency(Latency::Offline, deadline, context.now);
             },
             Device::Speaks(_) | Device::Steady => context.stats.count(Count::FalselyOffline),
             Device::Offline => context.stats.count(Count::Doubled),
@@ -197,7 +199,7 @@ impl Activity for Silence {
     fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {}
 
     fn is_drained(&self) -> bool {
-        self.waiting() == 0
+        self.silent_count() == 0
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
@@ -206,8 +208,8 @@ impl Activity for Silence {
         for (device, _) in waiting.take(NAMED) {
             let mut id = String::new();
             self.names.write(device, &mut id);
-            stats.fail(&anyhow!("silent, and its will did not come: {id}"));
+            stats.record_failure(&anyhow!("silent, and its will did not come: {id}"));
         }
-        stats.add(Count::StillOnline, self.waiting() as u64);
+        stats.add(Count::StillOnline, self.silent_count() as u64);
     }
 }

@@ -29,13 +29,18 @@ pub(super) enum Socket {
 
 /// Returns a client's source address in 127.0.0.0/8. For remote servers, the system chooses the
 /// address instead.
-pub(super) fn source(run: u32, worker: u32, client: u32, attempt: u32) -> Ipv4Addr {
+pub(super) fn source(run_id: u32, worker: u32, client: u32, attempt: u32) -> Ipv4Addr {
     // Devices that connect together use different addresses, as in a real fleet. Otherwise slow
     // devices would reach the server's limit of half-open connections per address.
-    let nth = (client + attempt * 5) % ADDRESSES;
+    let address_index = (client + attempt * 5) % ADDRESSES;
     let byte = |value: u32| u8::try_from(value % 256).unwrap_or_default();
     // Avoid 127.0.x.x, so that other users of 127.0.0.1 keep their ports.
-    Ipv4Addr::new(127, 1 + byte(run) % 255, byte(worker), 1 + byte(nth))
+    Ipv4Addr::new(
+        127,
+        1 + byte(run_id) % 255,
+        byte(worker),
+        1 + byte(address_index),
+    )
 }
 
 /// Starts a non-blocking connect. The socket becomes writable on success or failure.

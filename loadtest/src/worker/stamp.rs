@@ -6,7 +6,7 @@ use crate::shape::STAMP_BYTES;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     /// Distinguishes this run's messages from those of other runs.
-    pub(super) run: u32,
+    pub(super) run_id: u32,
     /// Identifies the worker and the activity.
     pub(super) stream: u32,
     pub(super) device: u32,
@@ -21,7 +21,7 @@ pub(super) const fn stream(worker: u32, activity: u8) -> u32 {
 
 impl Stamp {
     pub(super) fn write(&self, payload: &mut [u8]) {
-        let numbers = [self.run, self.stream, self.device, self.number];
+        let numbers = [self.run_id, self.stream, self.device, self.number];
         let numbers = numbers.into_iter().flat_map(u32::to_le_bytes);
         let bytes = numbers.chain(self.due.to_le_bytes());
         for (slot, byte) in payload.iter_mut().zip(bytes) {
@@ -32,9 +32,9 @@ impl Stamp {
     pub(super) fn read(payload: &[u8]) -> Option<Self> {
         let stamp = payload.first_chunk::<STAMP_BYTES>()?;
         let (numbers, _) = stamp.as_chunks::<4>();
-        let number = |nth: usize| numbers.get(nth).copied().map(u32::from_le_bytes);
+        let number = |index: usize| numbers.get(index).copied().map(u32::from_le_bytes);
         Some(Self {
-            run: number(0)?,
+            run_id: number(0)?,
             stream: number(1)?,
             device: number(2)?,
             number: number(3)?,
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn a_stamp_round_trips() {
         let stamp = Stamp {
-            run: 1,
+            run_id: 1,
             stream: stream(2, 3),
             device: 4,
             number: 5,

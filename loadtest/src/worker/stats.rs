@@ -17,7 +17,7 @@ pub(super) struct Stats {
     counts: [u64; Count::COUNT],
     latencies: [Histogram<u32>; Latency::COUNT],
     failures: BTreeMap<String, u64>,
-    lost_from: BTreeMap<u16, u64>,
+    lost_by_server: BTreeMap<u16, u64>,
 }
 
 impl Stats {
@@ -28,7 +28,7 @@ impl Stats {
             counts: [0; Count::COUNT],
             latencies: std::array::from_fn(|_| histogram.clone()),
             failures: BTreeMap::new(),
-            lost_from: BTreeMap::new(),
+            lost_by_server: BTreeMap::new(),
         }
     }
 
@@ -47,16 +47,16 @@ impl Stats {
 
     /// Counts an unexpected disconnect from this server.
     pub(super) fn lost_from(&mut self, server: u16) {
-        *self.lost_from.entry(server).or_default() += 1;
+        *self.lost_by_server.entry(server).or_default() += 1;
     }
 
     /// Records the time since something was due.
-    pub(super) fn time(&mut self, latency: Latency, due: Micros, now: Micros) {
+    pub(super) fn record_latency(&mut self, latency: Latency, due: Micros, now: Micros) {
         self.latencies[latency as usize].saturating_record(now.saturating_sub(due).max(1));
     }
 
     /// Counts a failure by its text.
-    pub(super) fn fail(&mut self, error: &anyhow::Error) {
+    pub(super) fn record_failure(&mut self, error: &anyhow::Error) {
         let text = error.root_cause().to_string();
         let has_room = self.failures.contains_key(&text) || self.failures.len() < FAILURES_MAX;
         let text = if has_room { text } else { "other".to_owned() };
@@ -83,7 +83,7 @@ impl Stats {
             counts: counts.collect(),
             latencies: latencies.collect(),
             failures: self.failures.clone(),
-            lost_from: self.lost_from.clone(),
+            lost_by_server: self.lost_by_server.clone(),
             ..Sample::default()
         }
     }

@@ -99,22 +99,27 @@ impl Streams {
     /// Sends what can be sent, and keeps the rest. With TLS the bytes may wait for the handshake.
     pub(super) fn write(&mut self, client: u32, socket: &Socket, bytes: &[u8]) -> Result<()> {
         let Some(Some(session)) = self.sessions.get_mut(client as usize) else {
-            let bytes = self.delayed.pass(client, bytes);
-            return push(&mut self.unsent, client, socket, bytes);
+            let bytes = self.delayed.delay_output(client, bytes);
+            return send_or_buffer(&mut self.unsent, client, socket, bytes);
         };
         session.writer().write_all(bytes)?;
         self.ciphertext.clear();
         while session.wants_write() {
             session.write_tls(&mut self.ciphertext)?;
         }
-        let bytes = self.delayed.pass(client, &self.ciphertext);
-        push(&mut self.unsent, client, socket, bytes)
+        let bytes = self.delayed.delay_output(client, &self.ciphertext);
+        send_or_buffer(&mut self.unsent, client, socket, bytes)
     }
 
     /// Sends the delayed output that is due at `now`.
-    pub(super) fn release(&mut self, client: u32, socket: &Socket, now: Micros) -> Result<()> {
+    pub(super) fn flush_delayed(
+        &mut self,
+        client: u32,
+        socket: &Socket,
+        now: Micros,
+    ) -> Result<()> {
         while let Some(bytes) = self.delayed.pop(client, now) {
-            push(&mut self.unsent, client, socket, &bytes)?;
+            send_or_buffer(&mut self.unsent, client, socket, &bytes)?;
         }
         Ok(())
     }
@@ -151,7 +156,7 @@ impl Streams {
     }
 
     /// Stores a partial packet until the rest arrives.
-    pub(super) fn hold(&mut self, client: u32, rest: &[u8]) {
+    pub(super) fn keep_partial(&mut self, client: u32, rest: &[u8]) {
         if !rest.is_empty() {
             self.partial.insert(client, rest.into());
         }
@@ -186,7 +191,7 @@ fn receive(socket: &Socket, buffer: &mut Vec<u8>, max: usize) -> Result<()> {
 }
 
 /// Sends `bytes` after any unsent data. Empty `bytes` only retries the unsent data.
-fn push(
+fn send_or_buffer(
     unsent: &mut HashMap<u32, Vec<u8>>,
     client: u32,
     socket: &Socket,

@@ -27,10 +27,10 @@ pub(super) struct Telemetry {
     settings: shape::Telemetry,
     /// Index of this activity in the worker.
     index: u8,
-    run: u32,
+    run_id: u32,
     stream: u32,
     devices: Vec<Device>,
-    finish: Micros,
+    finish_at: Micros,
     /// Messages that were sent and have not arrived.
     in_flight: u64,
     topic: String,
@@ -62,10 +62,10 @@ impl Telemetry {
 
         Self {
             index,
-            run: assignment.run,
+            run_id: assignment.run_id,
             stream: stream(assignment.worker, index),
             devices: vec![device; assignment.devices() as usize],
-            finish: NEVER,
+            finish_at: NEVER,
             in_flight: 0,
             topic: String::new(),
             payload: vec![b'.'; settings.bytes],
@@ -104,7 +104,7 @@ impl Activity for Telemetry {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.finish = at;
+        self.finish_at = at;
     }
 
     fn needs_checker(&self) -> bool {
@@ -114,7 +114,7 @@ impl Activity for Telemetry {
     fn due(&self, client: u32) -> Micros {
         let device = self.devices.get(client as usize);
         let due = device.map(|device| device.due);
-        due.filter(|due| *due < self.finish).unwrap_or(NEVER)
+        due.filter(|due| *due < self.finish_at).unwrap_or(NEVER)
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
@@ -127,7 +127,7 @@ impl Activity for Telemetry {
         device.due = next_due;
 
         let stamp = Stamp {
-            run: self.run,
+            run_id: self.run_id,
             stream: self.stream,
             device: context.client,
             number: device.sent,
@@ -138,7 +138,7 @@ impl Activity for Telemetry {
 
         context
             .names
-            .fill(&self.settings.topic, context.client, &mut self.topic);
+            .fill_template(&self.settings.topic, context.client, &mut self.topic);
         let pending_ack = PendingAck {
             activity: self.index,
             number: stamp.number,
@@ -153,7 +153,7 @@ impl Activity for Telemetry {
             (false, true) => filters.push(Names::filter(&self.settings.topic)),
             (true, false) if client % 2 == 1 => {
                 let mut topic = String::new();
-                names.fill(&self.settings.topic, client - 1, &mut topic);
+                names.fill_template(&self.settings.topic, client - 1, &mut topic);
                 filters.push(topic);
             },
             _ => {},
@@ -164,7 +164,7 @@ impl Activity for Telemetry {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
-        let is_ours = (stamp.run, stamp.stream) == (self.run, self.stream);
+        let is_ours = (stamp.run_id, stamp.stream) == (self.run_id, self.stream);
         let Some(device) = self.devices.get_mut(stamp.device as usize) else {
             return false;
         };
@@ -184,7 +184,9 @@ impl Activity for Telemetry {
         }
         self.in_flight = self.in_flight.saturating_sub(1);
         context.stats.count(Count::Received);
-        context.stats.time(Latency::Deliver, stamp.due, context.now);
+        context
+            .stats
+            .record_latency(Latency::Deliver, stamp.due, context.now);
         true
     }
 
@@ -199,7 +201,11 @@ impl Activity for Telemetry {
     }
 
     fn is_drained(&self) -> bool {
-        self.in_flight == 0 && self.devices.iter().all(|device| device.due >= self.finish)
+        self.in_flight == 0
+            && self
+                .devices
+                .iter()
+                .all(|device| device.due >= self.finish_at)
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
@@ -207,7 +213,7 @@ impl Activity for Telemetry {
         for device in &self.devices {
             let missing = device.seen.missing(device.sent);
             stats.add(missed, missing.saturating_sub(device.abandoned).into());
-            let overdue = self.finish.saturating_sub(device.due);
+            let overdue = self.finish_at.saturating_sub(device.due);
             let overdue = overdue.div_ceil(self.settings.every.micros());
             stats.add(Count::Overdue, overdue);
         }

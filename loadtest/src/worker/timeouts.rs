@@ -73,7 +73,7 @@ impl Clients {
         state.waiting_since = self.lag.active_time(now);
         // Skip missed pings, but keep the offset that spreads the fleet over the interval.
         state.ping_due = now.saturating_add(interval - (now - due) % interval);
-        self.stats.time(Latency::Send, due, now);
+        self.stats.record_latency(Latency::Send, due, now);
         self.out.extend(packet::PINGREQ);
         Ok(())
     }

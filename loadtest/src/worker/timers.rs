@@ -102,7 +102,7 @@ mod tests {
                 ..Server::default()
             },
             prefix: String::new(),
-            run: 0,
+            run_id: 0,
             worker: 0,
             workers: 1,
             start: 0,

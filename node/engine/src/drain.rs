@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn shards_are_spread_over_reachable_caught_up_voters() {
         let members = Members {
-            incoming: [].into(),
+            new_voters: [].into(),
             voters: set(&[1, 2, 3, 4]),
             learners: set(&[5]),
             joint: false,

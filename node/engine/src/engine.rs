@@ -111,7 +111,7 @@ impl Engine {
         fleet.recover().await;
         let orphan_cleanup = spawn_blocking(move || {
             broker.end_orphans(|client| {
-                let view = fleet.client(client).ok()?;
+                let view = fleet.client_view(client).ok()?;
                 Some(view.is_some_and(|view| view.record.session.is_some()))
             })
         });

@@ -41,7 +41,7 @@ impl Member {
 
         let groups = Arc::new(ShardGroups(Arc::clone(shards)));
         let meta = Meta::start(groups, Arc::clone(transport), Arc::clone(&nodes), config)?;
-        owners.follow(meta.watch());
+        owners.attach_map(meta.watch());
         control.register(Kind::Meta, meta.handler());
         meta.start_link_checks(control);
 

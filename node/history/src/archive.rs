@@ -18,7 +18,7 @@ use crate::{
     path::store_root,
     read,
     store::Shared,
-    write::first_day,
+    write::first_retained_day,
 };
 
 /// The file of a day that is over, or the hourly rows of such days.
@@ -26,7 +26,8 @@ use crate::{
 pub struct ClosedFile {
     pub modified: SystemTime,
     /// A half-open range of Unix milliseconds that contains the time of every record.
-    pub times: (u64, u64),
+    #[serde(rename = "times")]
+    pub time_range: (u64, u64),
 }
 
 impl ClosedFile {
@@ -58,7 +59,7 @@ impl ClosedFile {
             Query::Outages { range, .. } => (&[Part::Changes], (range.from.millis(), u64::MAX)),
         };
 
-        parts.contains(&path.part) && self.times.0 < to && self.times.1 > from
+        parts.contains(&path.part) && self.time_range.0 < to && self.time_range.1 > from
     }
 }
 
@@ -78,11 +79,11 @@ impl Inherited {
                 continue;
             };
 
-            let times = if path.part == Part::Hourly {
+            let time_range = if path.part == Part::Hourly {
                 (period.first_day * DAY, period.end_day * DAY)
             } else if period.end_day > today {
                 continue;
-            } else if let Ok(Some(file)) = Partition::read(&period.path) {
+            } else if let Ok(Some(file)) = Partition::open_for_read(&period.path) {
                 is_rolling_up |=
                     path.part == Part::Samples && matches!(file.is_rolled_up(), Ok(false));
                 file.time_range(period.first_day)
@@ -91,9 +92,15 @@ impl Inherited {
                 (0, u64::MAX)
             };
 
-            let log = manifest.get(&format!("{name}-wal"));
-            let modified = *log.map_or(modified, |(_, log_modified)| log_modified.max(modified));
-            closed.push((path, ClosedFile { modified, times }));
+            let wal = manifest.get(&format!("{name}-wal"));
+            let modified = *wal.map_or(modified, |(_, wal_modified)| wal_modified.max(modified));
+            closed.push((
+                path,
+                ClosedFile {
+                    modified,
+                    time_range,
+                },
+            ));
         }
 
         closed.retain(|(path, _)| {
@@ -110,7 +117,7 @@ impl Inherited {
     pub fn is_expired(&self, path: &FilePath) -> bool {
         let config = self.config();
         let now = self.environment().now().millis();
-        let first_day = first_day(config.retention(path.part), now);
+        let first_day = first_retained_day(config.retention(path.part), now);
         path.period(&config.folder)
             .is_some_and(|period| period.end_day <= first_day)
     }
@@ -118,13 +125,13 @@ impl Inherited {
     /// Runs a query over the directory `root`, which has copies of `files`.
     pub fn query_copies(&self, root: &Path, files: &[FilePath], query: &Query) -> QueryResult {
         let mut result = QueryResult::default();
-        for restored in files
+        for restored_store in files
             .iter()
-            .map(|path| path.restored)
+            .map(|path| path.restored_store)
             .collect::<BTreeSet<_>>()
         {
             let config = Config {
-                folder: store_root(root, restored),
+                folder: store_root(root, restored_store),
                 ..self.config().clone()
             };
             let store = Shared::new(config, self.environment());

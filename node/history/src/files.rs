@@ -134,7 +134,7 @@ impl Folder {
     }
 
     /// Returns the total size of the files, and updates the gauge.
-    pub(crate) fn measure(&self) -> u64 {
+    pub(crate) fn measure_size(&self) -> u64 {
         let names = self.names().unwrap_or_default().into_iter();
         // During a purge, a write-ahead log is as large as its file. That must not evict history.
         let names = names.filter(|name| !name.ends_with("-wal"));

@@ -79,9 +79,9 @@ pub(crate) struct Slot {
     /// contain the buffered records.
     pub(crate) first_journal: Option<u64>,
     /// Time of the next flush.
-    pub(crate) due: Option<u64>,
+    pub(crate) flush_at: Option<u64>,
     /// Last journal file whose records of this slot are in chunks.
-    pub(crate) flushed: u64,
+    pub(crate) flushed_journal: u64,
 }
 
 /// All buffers of a table.
@@ -106,13 +106,13 @@ impl Head {
         batch::read(bytes, intern, |device, layout, record| {
             let number = Key::for_device(device).slot();
             let slot = slots.get_mut(number);
-            let Some(slot) = slot.filter(|slot| slot.flushed < journal) else {
+            let Some(slot) = slot.filter(|slot| slot.flushed_journal < journal) else {
                 return;
             };
 
             if slot.first_journal.is_none() {
                 slot.first_journal = Some(journal);
-                slot.due = Some(next_flush_time(number, record.received.min(now)));
+                slot.flush_at = Some(next_flush_time(number, record.received.min(now)));
             }
             slot.bytes += if let Some(buffer) = slot.buffers.get_mut(device) {
                 buffer.push(layout, record)
@@ -127,7 +127,7 @@ impl Head {
     /// them outside the lock.
     pub(crate) fn clear(&mut self, slot: usize, journal: u64) -> Option<Slot> {
         let empty = Slot {
-            flushed: journal,
+            flushed_journal: journal,
             ..Slot::default()
         };
         Some(std::mem::replace(self.slots.get_mut(slot)?, empty))

@@ -76,14 +76,14 @@ impl Inherited {
         &self.config
     }
 
-    /// The environment for the node's own history, so that [`Self::pause`] covers it too.
+    /// The environment for the node's own history, so that [`Self::set_paused`] covers it too.
     pub fn environment(&self) -> Arc<dyn Environment> {
         Arc::clone(&self.environment) as _
     }
 
     /// Stops or restarts the clock of all stores. With a stopped clock, no flush, rollup or expiry
     /// becomes due, so files change only for new records. Queries continue.
-    pub fn pause(&self, is_paused: bool) {
+    pub fn set_paused(&self, is_paused: bool) {
         let now = self.environment.now();
         *self.environment.paused_at.lock() = is_paused.then_some(now);
     }
@@ -172,7 +172,7 @@ impl Inherited {
 
     /// Makes a copy durable. Fails unless it has all `files` with these sizes, and deletes any other
     /// file that an earlier attempt left.
-    pub fn seal(&self, origin: u64, files: &BTreeMap<String, u64>) -> io::Result<()> {
+    pub fn finalize_copy(&self, origin: u64, files: &BTreeMap<String, u64>) -> io::Result<()> {
         let open_stores = self.open_stores.lock();
         ensure_closed(&open_stores, origin)?;
         let actual = self.manifest(Some(origin))?;

@@ -46,12 +46,12 @@ pub(crate) struct Partition {
     /// Number of dictionary names already stored in the file.
     stored_names: usize,
     /// Time range of the late chunks.
-    late: Option<(u64, u64)>,
+    late_range: Option<(u64, u64)>,
 }
 
 impl Partition {
     /// Opens a file for reading. Returns `None` if it does not exist.
-    pub(crate) fn read(path: &Path) -> Result<Option<Self>, FileError> {
+    pub(crate) fn open_for_read(path: &Path) -> Result<Option<Self>, FileError> {
         match Self::open(path, "BEGIN") {
             // Retention deleted the file in the meantime.
             Err(_) if !path.exists() => Ok(None),
@@ -60,7 +60,7 @@ impl Partition {
     }
 
     /// Opens a file for writing, and creates it if needed.
-    pub(crate) fn write(folder: &Folder, path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn open_for_write(folder: &Folder, path: &Path) -> Result<Self, FileError> {
         if !path.exists() {
             // Create it under a temporary name, so that a file without tables always indicates
             // corruption.
@@ -116,9 +116,9 @@ impl Partition {
         Ok(!is_blocked)
     }
 
-    fn open(path: &Path, begin: &str) -> Result<Self, FileError> {
+    fn open(path: &Path, begin_sql: &str) -> Result<Self, FileError> {
         let connection = connect(path)?;
-        connection.execute_batch(begin)?;
+        connection.execute_batch(begin_sql)?;
         let format: i64 = connection.query_row("PRAGMA user_version", [], |row| row.get(0))?;
         if format != FORMAT {
             return Err(FileError::Format);
@@ -136,9 +136,11 @@ impl Partition {
             connection,
             stored_names: dictionary.names().len(),
             dictionary,
-            late: None,
+            late_range: None,
         };
-        partition.late = partition.mark(LATE_FIRST)?.zip(partition.mark(LATE_LAST)?);
+        partition.late_range = partition
+            .metadata_value(LATE_FIRST)?
+            .zip(partition.metadata_value(LATE_LAST)?);
         Ok(partition)
     }
 
@@ -149,9 +151,9 @@ impl Partition {
             let insert = "INSERT INTO names VALUES (?1, ?2)";
             self.execute(insert, params![number, name.as_ref()])?;
         }
-        if let Some((first, last)) = self.late {
-            self.set_mark(LATE_FIRST, first)?;
-            self.set_mark(LATE_LAST, last)?;
+        if let Some((first, last)) = self.late_range {
+            self.set_metadata_value(LATE_FIRST, first)?;
+            self.set_metadata_value(LATE_LAST, last)?;
         }
         Ok(self.connection.execute_batch("COMMIT")?)
     }
@@ -179,8 +181,8 @@ impl Partition {
         if is_late {
             let entry = [key.number(), id, first.cast_signed(), last.cast_signed()];
             self.execute("INSERT INTO late VALUES (?1, ?2, ?3, ?4)", entry)?;
-            let (lowest, highest) = self.late.unwrap_or((first, last));
-            self.late = Some((lowest.min(first), highest.max(last)));
+            let (lowest, highest) = self.late_range.unwrap_or((first, last));
+            self.late_range = Some((lowest.min(first), highest.max(last)));
         }
         Ok(())
     }
@@ -215,7 +217,7 @@ impl Partition {
         (from, to): (u64, u64),
     ) -> Result<Vec<(i64, u64, u64)>, FileError> {
         let overlaps = |(first, last): (u64, u64)| last >= from && first < to;
-        if !self.late.is_some_and(overlaps) {
+        if !self.late_range.is_some_and(overlaps) {
             return Ok(Vec::new());
         }
 
@@ -243,7 +245,7 @@ impl Partition {
     pub(crate) fn time_range(&self, day: u64) -> (u64, u64) {
         let (from, _) = key::on_time_range(day * WINDOWS_PER_DAY);
         let (_, to) = key::on_time_range((day + 1) * WINDOWS_PER_DAY - 1);
-        let (first, last) = self.late.unwrap_or((from, from));
+        let (first, last) = self.late_range.unwrap_or((from, from));
         (from.min(first), to.max(last.saturating_add(1)))
     }
 
@@ -260,30 +262,32 @@ impl Partition {
     }
 
     /// Returns the last journal file whose records of `slot` are in this file.
-    pub(crate) fn flushed(&self, slot: usize) -> Result<u64, FileError> {
-        Ok(self.mark(&format!("flushed_{slot}"))?.unwrap_or(0))
+    pub(crate) fn flushed_journal(&self, slot: usize) -> Result<u64, FileError> {
+        Ok(self
+            .metadata_value(&format!("flushed_{slot}"))?
+            .unwrap_or(0))
     }
 
-    pub(crate) fn set_flushed(&self, slot: usize, journal: u64) -> Result<(), FileError> {
-        self.set_mark(&format!("flushed_{slot}"), journal)
+    pub(crate) fn set_flushed_journal(&self, slot: usize, journal: u64) -> Result<(), FileError> {
+        self.set_metadata_value(&format!("flushed_{slot}"), journal)
     }
 
     pub(crate) fn is_rolled_up(&self) -> Result<bool, FileError> {
-        Ok(self.mark(ROLLED_UP)? == Some(1))
+        Ok(self.metadata_value(ROLLED_UP)? == Some(1))
     }
 
     pub(crate) fn set_rolled_up(&self, is_rolled_up: bool) -> Result<(), FileError> {
-        self.set_mark(ROLLED_UP, is_rolled_up.into())
+        self.set_metadata_value(ROLLED_UP, is_rolled_up.into())
     }
 
-    fn mark(&self, name: &str) -> Result<Option<u64>, FileError> {
+    fn metadata_value(&self, name: &str) -> Result<Option<u64>, FileError> {
         let select = "SELECT value FROM marks WHERE name = ?1";
         let mut select = self.connection.prepare_cached(select)?;
         let value = select.query_row([name], |row| row.get(0)).optional()?;
         Ok(value.map(i64::cast_unsigned))
     }
 
-    fn set_mark(&self, name: &str, value: u64) -> Result<(), FileError> {
+    fn set_metadata_value(&self, name: &str, value: u64) -> Result<(), FileError> {
         let put = "INSERT OR REPLACE INTO marks VALUES (?1, ?2)";
         self.execute(put, params![name, value.cast_signed()])
             .map(drop)

@@ -19,7 +19,7 @@ pub(crate) const RESTORED: &str = "restored";
 #[derive(Clone, Debug)]
 pub struct FilePath {
     /// The number of the restored store that has the file.
-    pub restored: Option<u64>,
+    pub restored_store: Option<u64>,
     pub(crate) part: Part,
     pub(crate) name: String,
 }
@@ -27,7 +27,7 @@ pub struct FilePath {
 impl FilePath {
     pub fn parse(path: &str) -> io::Result<Self> {
         let parse = || {
-            let (restored, part, name) = match *path.split('/').collect::<Vec<_>>() {
+            let (restored_store, part, name) = match *path.split('/').collect::<Vec<_>>() {
                 [RESTORED, number, part, name] => (Some(number.parse().ok()?), part, name),
                 [part, name] => (None, part, name),
                 _ => return None,
@@ -37,7 +37,7 @@ impl FilePath {
                 .find(|candidate| candidate.name() == part)?;
             let name = name.to_owned();
             (name != "..").then_some(Self {
-                restored,
+                restored_store,
                 part,
                 name,
             })
@@ -50,12 +50,12 @@ impl FilePath {
     pub(crate) fn list(root: &Path) -> io::Result<Vec<Self>> {
         let stores = numbered_entries(&root.join(RESTORED))?;
         let mut paths = Vec::new();
-        for restored in stores.into_iter().map(Some).chain([None]) {
+        for restored_store in stores.into_iter().map(Some).chain([None]) {
             for part in Part::ALL {
-                let mut names = Folder::new(&store_root(root, restored), part).names()?;
+                let mut names = Folder::new(&store_root(root, restored_store), part).names()?;
                 names.sort_unstable();
                 paths.extend(names.into_iter().map(|name| Self {
-                    restored,
+                    restored_store,
                     part,
                     name,
                 }));
@@ -74,7 +74,7 @@ impl FilePath {
     }
 
     pub(crate) fn folder(&self, root: &Path) -> Folder {
-        Folder::new(&store_root(root, self.restored), self.part)
+        Folder::new(&store_root(root, self.restored_store), self.part)
     }
 
     pub(crate) fn period(&self, root: &Path) -> Option<Period> {
@@ -84,15 +84,15 @@ impl FilePath {
 
 impl fmt::Display for FilePath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(number) = self.restored {
+        if let Some(number) = self.restored_store {
             write!(f, "{RESTORED}/{number}/")?;
         }
         write!(f, "{}/{}", self.part.name(), self.name)
     }
 }
 
-pub(crate) fn store_root(root: &Path, restored: Option<u64>) -> PathBuf {
-    restored.map_or_else(
+pub(crate) fn store_root(root: &Path, restored_store: Option<u64>) -> PathBuf {
+    restored_store.map_or_else(
         || root.to_owned(),
         |number| root.join(format!("{RESTORED}/{number}")),
     )

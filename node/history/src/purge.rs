@@ -39,15 +39,15 @@ const POSITION_FILE: &str = "purged";
 /// Inclusive positions in the erasure log.
 #[derive(Debug, Default)]
 pub(crate) struct PurgeProgress {
-    journals: AtomicU64,
-    files: AtomicU64,
+    journals_position: AtomicU64,
+    files_position: AtomicU64,
 }
 
 impl History {
     /// Returns the position in the erasure log up to which no file has erased records.
     pub fn purged(&self) -> u64 {
-        let own_position = self.shared.purge.files.load(SeqCst);
-        self.restored
+        let own_position = self.shared.purge.files_position.load(SeqCst);
+        self.restored_stores
             .iter()
             .map(Self::purged)
             .fold(own_position, u64::min)
@@ -56,7 +56,7 @@ impl History {
     /// Advances [`Self::purged`] as far as possible. A file that fails does not stop the others.
     pub fn purge(&self, is_cancelled: &dyn Fn() -> bool) -> io::Result<()> {
         let mut outcome = self.purge_own(is_cancelled);
-        for store in &self.restored {
+        for store in &self.restored_stores {
             let purged = store.purge(is_cancelled);
             outcome = outcome.and(purged);
         }
@@ -69,7 +69,7 @@ impl History {
         let stored = fs::read_to_string(&position_file).unwrap_or_default();
         shared
             .purge
-            .files
+            .files_position
             .fetch_max(stored.parse().unwrap_or(0), SeqCst);
 
         let mut position = {
@@ -77,17 +77,21 @@ impl History {
             let _guard = shared.rollup_lock.lock();
             shared.erasures.read().progress().recorded
         };
-        let purge = Purge::new(shared, shared.purge.files.load(SeqCst), is_cancelled);
+        let purge = Purge::new(
+            shared,
+            shared.purge.files_position.load(SeqCst),
+            is_cancelled,
+        );
         if purge.erasures.is_empty() {
-            shared.purge.files.fetch_max(position, SeqCst);
+            shared.purge.files_position.fetch_max(position, SeqCst);
             return Ok(());
         }
 
-        if shared.purge.journals.load(SeqCst) < position {
+        if shared.purge.journals_position.load(SeqCst) < position {
             for table in [&shared.samples, &shared.changes, &shared.events] {
                 self.retire_journals(table)?;
             }
-            shared.purge.journals.store(position, SeqCst);
+            shared.purge.journals_position.store(position, SeqCst);
         }
 
         let mut outcome = Ok(());
@@ -97,13 +101,13 @@ impl History {
                     Ok(file_position) => position = position.min(file_position),
                     // Retention has deleted the file.
                     Err(_) if !period.path.exists() => {},
-                    Err(error) => outcome = Err(describe(&period.path, &error)),
+                    Err(error) => outcome = Err(purge_error(&period.path, &error)),
                 }
             }
         }
         outcome?;
 
-        if shared.purge.files.fetch_max(position, SeqCst) < position {
+        if shared.purge.files_position.fetch_max(position, SeqCst) < position {
             // A lost or partial write only repeats the check after the next start.
             drop(fs::write(position_file, position.to_string()));
         }
@@ -124,7 +128,7 @@ impl History {
                     .is_some_and(|first| old_journals.contains(&format!("{first}{JOURNAL_SUFFIX}")))
             });
             if let Some(slot) = slot {
-                slot.due = Some(0);
+                slot.flush_at = Some(0);
                 drop(head);
                 self.settle();
             }
@@ -153,13 +157,15 @@ impl Inherited {
         let shared = Shared::new(self.config().clone(), self.environment());
         let purge = Purge::new(&shared, after, &|| false);
         let path = file.resolve(root);
-        let changed = purge.first_stored(file.part, &path).and_then(|first| {
-            if first.is_some() {
-                purge.rewrite(file.part, &path)?;
-                Partition::checkpoint(&path)?;
-            }
-            Ok(first.is_some())
-        });
+        let changed = purge
+            .first_unpurged_erasure(file.part, &path)
+            .and_then(|first| {
+                if first.is_some() {
+                    purge.rewrite(file.part, &path)?;
+                    Partition::checkpoint(&path)?;
+                }
+                Ok(first.is_some())
+            });
         changed.map_err(io::Error::other)
     }
 }
@@ -194,7 +200,7 @@ impl<'a> Purge<'a> {
             // The file was damaged after its last purge.
             return Ok(progress.purged);
         }
-        let first = self.first_stored(part, &period.path)?;
+        let first = self.first_unpurged_erasure(part, &period.path)?;
 
         // A flush that began before midnight still writes to yesterday's file.
         let is_open = self.shared.environment.now().millis() < period.end_day * DAY + WINDOW;
@@ -220,7 +226,7 @@ impl<'a> Purge<'a> {
     }
 
     /// Returns the number of the first erasure that has records in the file.
-    fn first_stored(&self, part: Part, path: &Path) -> Result<Option<u64>, FileError> {
+    fn first_unpurged_erasure(&self, part: Part, path: &Path) -> Result<Option<u64>, FileError> {
         let file = open(path)?;
         if self.erasures.len() > LOOKUPS_MAX {
             return self.scan(part, &file);
@@ -252,13 +258,13 @@ impl<'a> Purge<'a> {
         Ok(None)
     }
 
-    /// Like [`Self::first_stored`], at a cost that does not depend on the number of erasures.
+    /// Like [`Self::first_unpurged_erasure`], at a cost that does not depend on the number of erasures.
     fn scan(&self, part: Part, file: &Partition) -> Result<Option<u64>, FileError> {
         let mut dictionary = file.dictionary.clone();
         let cutoff = |device: &str| self.shared.cutoff(device).millis();
         let mut first = None::<u64>;
 
-        for ids in steps() {
+        for ids in id_batches() {
             self.ensure_running()?;
             file.rows(ids, |_, row| {
                 if erase_row(part, row, &mut dictionary, cutoff).as_deref() != Some(row) {
@@ -288,7 +294,7 @@ impl<'a> Purge<'a> {
         let source = open(path)?;
         let cutoff = |device: &str| self.shared.cutoff(device).millis();
 
-        for ids in steps() {
+        for ids in id_batches() {
             self.ensure_running()?;
             config.check_space(environment.as_ref(), margin)?;
             let mut result = Ok(());
@@ -315,7 +321,7 @@ impl<'a> Purge<'a> {
 }
 
 /// Splits all row IDs into inclusive ranges.
-fn steps() -> impl Iterator<Item = (i64, i64)> {
+fn id_batches() -> impl Iterator<Item = (i64, i64)> {
     (0..=(i64::MAX >> STEP_BITS)).map(|step| {
         let first = step << STEP_BITS;
         (first, first | ((1 << STEP_BITS) - 1))
@@ -323,7 +329,7 @@ fn steps() -> impl Iterator<Item = (i64, i64)> {
 }
 
 fn open(path: &Path) -> Result<Partition, FileError> {
-    Partition::read(path)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound).into())
+    Partition::open_for_read(path)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound).into())
 }
 
 /// Lists the inclusive ID ranges that can have rows of a key.
@@ -369,7 +375,7 @@ fn erase_row(
     (!body.is_empty()).then(|| Row { body: &body, ..row }.encode())
 }
 
-fn describe(path: &Path, error: &FileError) -> io::Error {
+fn purge_error(path: &Path, error: &FileError) -> io::Error {
     let hint = if error.is_corruption() {
         ": repair or delete the file"
     } else {

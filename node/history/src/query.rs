@@ -49,7 +49,7 @@ pub enum Devices {
 /// A history query. Empty `metrics` or `kinds` selects all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// Fills [`QueryResult::samples`] and [`QueryResult::cut`].
+    /// Fills [`QueryResult::samples`] and [`QueryResult::truncated_at`].
     Samples {
         devices: Vec<Target>,
         metrics: Vec<String>,
@@ -190,9 +190,11 @@ impl FirstChange {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
     /// Number of transitions to offline.
-    pub went: u64,
+    #[serde(rename = "went")]
+    pub went_offline: u64,
     /// Number of transitions from offline.
-    pub came: u64,
+    #[serde(rename = "came")]
+    pub came_back: u64,
     /// Number of devices deleted while offline.
     pub deleted: u64,
 }
@@ -200,8 +202,8 @@ pub struct Outage {
 impl Outage {
     /// Adds the counts of other devices.
     pub const fn merge(&mut self, other: Self) {
-        self.went += other.went;
-        self.came += other.came;
+        self.went_offline += other.went_offline;
+        self.came_back += other.came_back;
         self.deleted += other.deleted;
     }
 }
@@ -222,7 +224,8 @@ pub struct QueryResult {
     pub samples: Vec<Sample>,
     /// For samples, more may follow after this position. For buckets, this step has too many
     /// metrics and some are omitted.
-    pub cut: Option<Position>,
+    #[serde(rename = "cut")]
+    pub truncated_at: Option<Position>,
     /// Sorted by device, time and metric.
     pub buckets: Vec<Bucket>,
     /// Newest first.
@@ -234,24 +237,29 @@ pub struct QueryResult {
     /// Whether some of the requested data may be in an unreadable file.
     pub is_damaged: bool,
     /// If set, the other fields are empty or partial.
-    pub exceeded: Option<LimitExceeded>,
+    #[serde(rename = "exceeded")]
+    pub exceeded_limit: Option<LimitExceeded>,
 }
 
 impl QueryResult {
     /// Merges another node's result for the same query.
     pub fn merge(&mut self, other: Self, query: &Query) {
         self.is_damaged |= other.is_damaged;
-        self.exceeded = self.exceeded.max(other.exceeded);
+        self.exceeded_limit = self.exceeded_limit.max(other.exceeded_limit);
 
         match query {
             Query::Samples { limit, .. } => {
                 self.samples.extend(other.samples);
-                self.cut = self.cut.into_iter().chain(other.cut).min();
+                self.truncated_at = self
+                    .truncated_at
+                    .into_iter()
+                    .chain(other.truncated_at)
+                    .min();
                 self.trim_samples(*limit);
             },
             Query::Series { .. } => {
                 self.buckets.extend(other.buckets);
-                self.cut = self.cut.or(other.cut);
+                self.truncated_at = self.truncated_at.or(other.truncated_at);
                 self.sort_buckets();
             },
             Query::Timeline { limit, .. } => {
@@ -320,12 +328,12 @@ impl QueryResult {
         self.samples.sort_by_key(|sample| sample.position);
         let limit = (limit as usize).max(1);
         if let Some([last, _, ..]) = self.samples.get(limit - 1..) {
-            self.cut = Some(
-                self.cut
+            self.truncated_at = Some(
+                self.truncated_at
                     .map_or(last.position, |cutoff| cutoff.min(last.position)),
             );
         }
-        if let Some(cutoff) = self.cut {
+        if let Some(cutoff) = self.truncated_at {
             self.samples.retain(|sample| sample.position <= cutoff);
         }
     }

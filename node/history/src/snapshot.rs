@@ -78,7 +78,7 @@ impl Inherited {
         files::remove(&target)?;
         self.check_space(fs::metadata(&source)?.len())?;
 
-        let partition = Partition::read(&source)?;
+        let partition = Partition::open_for_read(&source)?;
         let partition = partition.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         path.folder(root).create(&target)?;
         let result = partition

@@ -202,14 +202,14 @@ pub struct History {
     pub(crate) shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
     /// The stores from a backup. They get no new records.
-    pub(crate) restored: Vec<Self>,
+    pub(crate) restored_stores: Vec<Self>,
 }
 
 impl History {
     /// Starts the writer thread and returns immediately. Records are queued while the thread
     /// replays the journal.
     pub fn start(config: Config, environment: Arc<dyn Environment>) -> io::Result<Self> {
-        let mut restored = Vec::new();
+        let mut restored_stores = Vec::new();
         // An unusable directory does not keep the node from serving devices.
         let numbers = numbered_entries(&config.folder.join(RESTORED));
         let numbers = numbers
@@ -219,7 +219,7 @@ impl History {
                 folder: store_root(&config.folder, Some(number)),
                 ..config.clone()
             };
-            restored.push(Self::start(config, Arc::clone(&environment))?);
+            restored_stores.push(Self::start(config, Arc::clone(&environment))?);
         }
 
         let shared = Arc::new(Shared::new(config, environment));
@@ -229,7 +229,7 @@ impl History {
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),
-            restored,
+            restored_stores,
         })
     }
 
@@ -287,7 +287,7 @@ impl History {
         let is_running = queue.state == State::Running;
         drop(queue);
         let mut result = is_running.then(|| read::execute_query(&self.shared, query))?;
-        for store in &self.restored {
+        for store in &self.restored_stores {
             result.merge(store.query(query)?, query);
         }
         Some(result)
@@ -295,7 +295,7 @@ impl History {
 
     /// Blocks until all records are durable and all due maintenance is done.
     pub fn settle(&self) {
-        self.restored.iter().for_each(Self::settle);
+        self.restored_stores.iter().for_each(Self::settle);
         let mut queue = self.shared.queue.lock();
         queue.settles_requested += 1;
         let requested = queue.settles_requested;
@@ -313,7 +313,7 @@ impl History {
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the history writer thread panicked");
         }
-        self.restored.iter().for_each(Self::stop);
+        self.restored_stores.iter().for_each(Self::stop);
     }
 }
 

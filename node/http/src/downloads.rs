@@ -111,7 +111,12 @@ pub(crate) async fn serve(
         .slots
         .acquire(&download.holder, download.connection.clone())
         .await?;
-    if !download.listener.store.has(&download.artifact).await {
+    if !download
+        .listener
+        .store
+        .has_intact_file(&download.artifact)
+        .await
+    {
         return Err(Problem::new(Kind::Overloaded)
             .with_detail("this node does not have the file yet: retry"));
     }

@@ -86,34 +86,34 @@ fn condition(
     for value in headers.get_all(name) {
         let text = value
             .to_str()
-            .map_err(|_opaque| Problem::header(name.as_str()))?;
+            .map_err(|_opaque| Problem::malformed_header(name.as_str()))?;
         if text.trim() == "*" {
             return Ok(Some(Condition::Any));
         }
 
         let versions = versions.get_or_insert_with(Vec::new);
-        for tag in tags_of(name, text)? {
-            versions.extend(version_of(name, tag, comparison)?);
+        for tag in split_etags(name, text)? {
+            versions.extend(parse_etag_version(name, tag, comparison)?);
         }
     }
     Ok(versions.map(Condition::OneOf))
 }
 
 /// The tags of one header line; at least one.
-fn tags_of<'a>(name: &HeaderName, line: &'a str) -> Result<Vec<&'a str>, Problem> {
+fn split_etags<'a>(name: &HeaderName, line: &'a str) -> Result<Vec<&'a str>, Problem> {
     let tags: Vec<_> = line
         .split(',')
         .map(str::trim)
         .filter(|tag| !tag.is_empty())
         .collect();
     if tags.is_empty() {
-        Err(Problem::header(name.as_str()))
+        Err(Problem::malformed_header(name.as_str()))
     } else {
         Ok(tags)
     }
 }
 
-fn version_of(
+fn parse_etag_version(
     name: &HeaderName,
     tag: &str,
     comparison: Comparison,
@@ -126,7 +126,7 @@ fn version_of(
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'))
         .filter(|unquoted| !unquoted.contains('"'))
-        .ok_or_else(|| Problem::header(name.as_str()))?;
+        .ok_or_else(|| Problem::malformed_header(name.as_str()))?;
 
     if is_weak && comparison == Comparison::Strong {
         return Ok(None);

@@ -63,13 +63,13 @@ async fn issue(
     let mac_text = match parse_mac_field(&body) {
         Ok(mac_text) => mac_text,
         Err((kind, reason)) => {
-            issuer.malformed("the body must be JSON with the string field `mac`", ip);
+            issuer.record_malformed("the body must be JSON with the string field `mac`", ip);
             let detail = json!([{ "type": kind, "loc": ["body", "mac"], "msg": reason }]);
             return error_response(StatusCode::UNPROCESSABLE_ENTITY, &detail);
         },
     };
     let Some(mac) = Mac::with_colons(&mac_text) else {
-        issuer.malformed("`mac` must be like 02:00:5e:10:00:a1, with its colons", ip);
+        issuer.record_malformed("`mac` must be like 02:00:5e:10:00:a1, with its colons", ip);
         return error_response(StatusCode::BAD_REQUEST, &json!("Invalid MAC format"));
     };
 

@@ -116,7 +116,7 @@ impl Problem {
     }
 
     /// A header that cannot be read.
-    pub(crate) fn header(name: &str) -> Self {
+    pub(crate) fn malformed_header(name: &str) -> Self {
         Self::invalid(
             format!("header:{name}"),
             "malformed",

@@ -34,8 +34,8 @@ pub enum ArchiveError {
     #[error("not a complete ZIP archive: {0}")]
     Damaged(String),
     /// One entry is invalid.
-    #[error("the entry {name:?} {why}")]
-    Entry { name: String, why: &'static str },
+    #[error("the entry {name:?} {reason}")]
+    Entry { name: String, reason: &'static str },
     #[error("the archive has more than {ENTRIES_MAX} entries")]
     TooManyEntries,
     #[error("the archive unpacks to more than {0} bytes")]
@@ -117,7 +117,7 @@ fn select_entries(
         let name = String::from_utf8_lossy(file.name_raw());
         let entry_error = |reason| ArchiveError::Entry {
             name: name.chars().take(SHOWN_CHARS_MAX).collect(),
-            why: reason,
+            reason,
         };
         let entry = Entry::from_name(&name).map_err(|error| match error {
             FileNameError::Unsafe => entry_error("has `..` or a control character"),
@@ -167,7 +167,7 @@ fn copy(
         Entry::Picture if head.starts_with(PNG) => "image/png",
         Entry::Picture => "image/jpeg",
     };
-    let name = entry.attachment();
+    let name = entry.attachment_name();
     writer.begin(&name, content_type);
 
     let mut reader = head.as_slice().chain(reader);
@@ -180,7 +180,7 @@ fn copy(
             Some(remaining) if bytes_read > 0 => remaining,
             Some(_) | None => {
                 let reason = "does not have the size that the archive declares";
-                return Err(ArchiveError::Entry { name, why: reason });
+                return Err(ArchiveError::Entry { name, reason });
             },
         };
         let result = writer.write_all(buffer.get(..bytes_read).unwrap_or_default());

@@ -153,7 +153,7 @@ impl Client {
         let action = bucket.address.get_object(Some(&bucket.credentials), &key);
         let url = action.sign(SIGNATURE_TTL);
         let attempt = || (request(Method::GET, url.as_str()), empty_body());
-        let response = self.call(&attempt, response_bounds(bytes_max)).await?;
+        let response = self.call(&attempt, response_limits(bytes_max)).await?;
         if response.is_truncated {
             return Err(self.error(format!("{key} exceeds {bytes_max} bytes")));
         }
@@ -167,7 +167,7 @@ impl Client {
         bytes: u64,
     ) -> Result<(), MediaError> {
         let file = Arc::new(file);
-        self.put_body(&key_of(id), bytes, &|| contents(Arc::clone(&file)))
+        self.put_body(&object_key(id), bytes, &|| file_body(Arc::clone(&file)))
             .await
     }
 
@@ -205,7 +205,7 @@ impl Client {
         }
 
         let bucket = &self.bucket;
-        let key = self.full_key(&key_of(id));
+        let key = self.full_key(&object_key(id));
         let action = bucket.address.get_object(Some(&bucket.credentials), &key);
         let range = format!("bytes={offset}-{}", offset + bytes as u64 - 1);
         let url = action.sign(SIGNATURE_TTL);
@@ -216,7 +216,7 @@ impl Client {
             )
         };
 
-        let response = self.call(&attempt, response_bounds(bytes)).await?;
+        let response = self.call(&attempt, response_limits(bytes)).await?;
         if response.is_truncated || response.body.len() != bytes {
             return Err(
                 self.error("the response does not match the requested byte range".to_owned())
@@ -234,7 +234,7 @@ impl Client {
             .delete_object(Some(&bucket.credentials), &key);
         let url = action.sign(SIGNATURE_TTL);
         let attempt = || (request(Method::DELETE, url.as_str()), empty_body());
-        match self.call(&attempt, response_bounds(0)).await {
+        match self.call(&attempt, response_limits(0)).await {
             Ok(_) | Err(MediaError::Gone) => Ok(()),
             Err(error) => Err(error),
         }
@@ -278,7 +278,7 @@ impl Client {
     }
 }
 
-pub(crate) fn key_of(id: FileId) -> String {
+pub(crate) fn object_key(id: FileId) -> String {
     format!("{}/{id}", hour_of(id.at))
 }
 
@@ -303,7 +303,7 @@ fn request(method: Method, url: &str) -> Builder {
 }
 
 /// Streams a file from its start. Reads by offset, because an abandoned attempt may still be reading.
-fn contents(file: Arc<std::fs::File>) -> Body {
+fn file_body(file: Arc<std::fs::File>) -> Body {
     let chunks = stream::try_unfold((file, 0), async |(file, offset)| {
         let read = spawn_blocking(move || {
             let mut chunk = vec![0; CHUNK_BYTES];
@@ -321,7 +321,7 @@ fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-fn response_bounds(bytes: usize) -> ResponseLimits {
+fn response_limits(bytes: usize) -> ResponseLimits {
     ResponseLimits {
         body_bytes_max: bytes.max(ERROR_BODY_BYTES_MAX),
         timeout: REQUEST_TIMEOUT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN),

@@ -34,20 +34,20 @@ pub(crate) const fn hour_of(at: Timestamp) -> u64 {
 pub(crate) struct Folder(pub(crate) PathBuf);
 
 impl Folder {
-    pub(crate) fn incoming(&self, id: FileId) -> PathBuf {
+    pub(crate) fn incoming_path(&self, id: FileId) -> PathBuf {
         self.0.join(format!("incoming/{id}"))
     }
 
-    fn hour(&self, hour: u64) -> PathBuf {
+    fn hour_dir(&self, hour: u64) -> PathBuf {
         self.0.join(format!("files/{hour}"))
     }
 
-    pub(crate) fn file(&self, id: FileId) -> PathBuf {
-        self.hour(hour_of(id.at)).join(id.to_string())
+    pub(crate) fn file_path(&self, id: FileId) -> PathBuf {
+        self.hour_dir(hour_of(id.at)).join(id.to_string())
     }
 
-    fn marker(&self, pending: PendingFile) -> PathBuf {
-        let location = match pending.file.place {
+    fn marker_path(&self, pending: PendingFile) -> PathBuf {
+        let location = match pending.file.location {
             MediaLocation::Node(_) => "disk",
             MediaLocation::Bucket => "s3",
         };
@@ -57,15 +57,15 @@ impl Folder {
     }
 
     pub(crate) fn create(&self, id: FileId) -> io::Result<File> {
-        create(&self.incoming(id))
+        create(&self.incoming_path(id))
     }
 
-    pub(crate) fn mark(&self, pending: PendingFile) -> io::Result<()> {
-        create(&self.marker(pending)).map(drop)
+    pub(crate) fn create_marker(&self, pending: PendingFile) -> io::Result<()> {
+        create(&self.marker_path(pending)).map(drop)
     }
 
-    pub(crate) fn unmark(&self, pending: PendingFile) -> io::Result<()> {
-        ignore_not_found(fs::remove_file(self.marker(pending)))
+    pub(crate) fn remove_marker(&self, pending: PendingFile) -> io::Result<()> {
+        ignore_not_found(fs::remove_file(self.marker_path(pending)))
     }
 
     pub(crate) fn has_pending(&self) -> io::Result<bool> {
@@ -75,15 +75,15 @@ impl Folder {
     /// Syncs a file and durably renames it to its final path.
     pub(crate) fn persist(&self, id: FileId, file: &File) -> io::Result<()> {
         file.sync_all()?;
-        let hour = self.hour(hour_of(id.at));
-        if !hour.is_dir() {
-            fs::create_dir_all(&hour)?;
-            for parent in hour.ancestors().skip(1).take(3) {
+        let dir = self.hour_dir(hour_of(id.at));
+        if !dir.is_dir() {
+            fs::create_dir_all(&dir)?;
+            for parent in dir.ancestors().skip(1).take(3) {
                 File::open(parent)?.sync_all()?;
             }
         }
-        fs::rename(self.incoming(id), self.file(id))?;
-        File::open(hour)?.sync_all()
+        fs::rename(self.incoming_path(id), self.file_path(id))?;
+        File::open(dir)?.sync_all()
     }
 
     pub(crate) fn read(
@@ -93,7 +93,7 @@ impl Folder {
         bytes: usize,
     ) -> Result<Vec<u8>, MediaError> {
         let mut chunk = vec![0; bytes];
-        let file = File::open(self.file(id));
+        let file = File::open(self.file_path(id));
         match file.and_then(|file| file.read_exact_at(&mut chunk, offset)) {
             Ok(()) => Ok(chunk),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(MediaError::Gone),
@@ -103,7 +103,7 @@ impl Folder {
 
     /// Deletes a file and returns the bytes freed.
     pub(crate) fn delete(&self, id: FileId) -> io::Result<u64> {
-        let path = self.file(id);
+        let path = self.file_path(id);
         let freed = fs::metadata(&path).and_then(|metadata| {
             fs::remove_file(&path)?;
             Ok(allocated_bytes(metadata.len()))
@@ -114,9 +114,13 @@ impl Folder {
     /// Deletes the files of all earlier hours and returns the bytes freed.
     pub(crate) fn delete_before(&self, hour: u64) -> io::Result<u64> {
         let mut freed = 0;
-        for old in self.hours()?.into_iter().filter(|old| *old < hour) {
-            freed += self.measure(old, Timestamp::from_millis(u64::MAX))?;
-            fs::remove_dir_all(self.hour(old))?;
+        for expired_hour in self
+            .hours()?
+            .into_iter()
+            .filter(|expired_hour| *expired_hour < hour)
+        {
+            freed += self.measure(expired_hour, Timestamp::from_millis(u64::MAX))?;
+            fs::remove_dir_all(self.hour_dir(expired_hour))?;
         }
         Ok(freed)
     }
@@ -139,10 +143,10 @@ impl Folder {
         hours.sort_unstable();
 
         for hour in hours {
-            let entries = entries(&self.hour(hour))?.into_iter();
+            let entries = entries(&self.hour_dir(hour))?.into_iter();
             let ids = entries.filter_map(|entry| FileId::parse(entry.file_name().to_str()?));
             for id in ids.filter(|id| Some(*id) > after).collect::<BTreeSet<_>>() {
-                let file = ignore_not_found(fs::metadata(self.file(id)).map(Some))?;
+                let file = ignore_not_found(fs::metadata(self.file_path(id)).map(Some))?;
                 files.extend(file.map(|file| (id, file.len())));
                 if files.len() >= limit {
                     return Ok(files);
@@ -159,7 +163,7 @@ impl Folder {
             let bytes = entry.metadata().ok()?.len();
             (id.at < before).then(|| allocated_bytes(bytes))
         };
-        Ok(entries(&self.hour(hour))?
+        Ok(entries(&self.hour_dir(hour))?
             .iter()
             .filter_map(allocated_size)
             .sum())
@@ -178,10 +182,7 @@ impl Folder {
                 "s3" => MediaLocation::Bucket,
                 _ => MediaLocation::Node(node_id),
             };
-            let file = MediaFile {
-                id,
-                place: location,
-            };
+            let file = MediaFile { id, location };
             Some(PendingFile { file, shard })
         };
 

@@ -22,7 +22,7 @@ use umbel_core::{
 
 use crate::{
     Bucket, MediaError, Upload,
-    bucket::{Client, key_of},
+    bucket::{Client, object_key},
     folder::{Folder, hour_of},
     metrics::{BYTES, FULL},
 };
@@ -54,7 +54,7 @@ pub struct Config {
 impl Config {
     /// Returns the path of a file on the local disk.
     pub fn path_of(&self, id: FileId) -> PathBuf {
-        Folder(self.folder.clone()).file(id)
+        Folder(self.folder.clone()).file_path(id)
     }
 }
 
@@ -128,7 +128,8 @@ impl Media {
     pub async fn measure(&self) -> Result<(), MediaError> {
         for hour in self.blocking(|inner| Ok(inner.folder.hours()?)).await? {
             let measure = move |inner: &Inner| Ok(inner.folder.measure(hour, inner.opened_at)?);
-            self.0.add(signed(self.blocking(measure).await?));
+            self.0
+                .add_used_bytes(saturating_i64(self.blocking(measure).await?));
         }
         Ok(())
     }
@@ -177,7 +178,7 @@ impl Media {
         at: Timestamp,
         bytes_max: u64,
     ) -> Result<Upload, MediaError> {
-        self.0.check_staying()?;
+        self.0.check_not_leaving()?;
 
         let id = FileId {
             at,
@@ -186,7 +187,7 @@ impl Media {
         let pending = PendingFile {
             file: MediaFile {
                 id,
-                place: self.storage_location(),
+                location: self.storage_location(),
             },
             shard: ShardId::for_key(device.as_str(), self.0.shards),
         };
@@ -233,7 +234,7 @@ impl Media {
         if bytes > CHUNK_BYTES_MAX {
             return Err(MediaError::TooLarge(CHUNK_BYTES_MAX as u64));
         }
-        match file.place {
+        match file.location {
             MediaLocation::Bucket => self.0.client()?.read(file.id, offset, bytes).await,
             MediaLocation::Node(node) if node != self.0.node_id => Err(MediaError::Away(node)),
             MediaLocation::Node(_) => {
@@ -245,8 +246,8 @@ impl Media {
 
     /// Deletes a file from this node or the bucket. Idempotent.
     pub async fn delete(&self, file: MediaFile) -> Result<(), MediaError> {
-        if file.place == MediaLocation::Bucket {
-            return self.0.client()?.delete(&key_of(file.id)).await;
+        if file.location == MediaLocation::Bucket {
+            return self.0.client()?.delete(&object_key(file.id)).await;
         }
         let delete = move |inner: &Inner| {
             inner.release(inner.folder.delete(file.id)?);
@@ -294,7 +295,7 @@ impl Media {
         if !is_referenced {
             self.delete(pending.file).await?;
         }
-        self.blocking(move |inner| Ok(inner.folder.unmark(pending)?))
+        self.blocking(move |inner| Ok(inner.folder.remove_marker(pending)?))
             .await?;
         self.0.abandoned.lock().retain(|(_, file)| *file != pending);
         Ok(())
@@ -322,7 +323,7 @@ impl Inner {
         self.client.as_ref().ok_or_else(no_bucket)
     }
 
-    pub(crate) fn check_staying(&self) -> Result<(), MediaError> {
+    pub(crate) fn check_not_leaving(&self) -> Result<(), MediaError> {
         if self.is_leaving.load(Ordering::SeqCst) {
             return Err(MediaError::Leaving(self.node_id));
         }
@@ -331,15 +332,17 @@ impl Inner {
 
     /// Reserves quota.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(), MediaError> {
-        if self.add(signed(bytes)) <= signed(self.config.bytes_max) {
+        if self.add_used_bytes(saturating_i64(bytes)) <= saturating_i64(self.config.bytes_max) {
             return Ok(());
         }
         self.release(bytes);
-        Err(full("media files have reached `media.max_size`"))
+        Err(storage_full_error(
+            "media files have reached `media.max_size`",
+        ))
     }
 
     pub(crate) fn release(&self, bytes: u64) {
-        self.add(-signed(bytes));
+        self.add_used_bytes(-saturating_i64(bytes));
     }
 
     /// Checks that the disk has space for `bytes` more.
@@ -347,12 +350,12 @@ impl Inner {
         if self.environment.free_bytes() >= self.config.free_bytes_min.saturating_add(bytes) {
             return Ok(());
         }
-        Err(full(
+        Err(storage_full_error(
             "the remaining disk space is reserved for devices and their shadows",
         ))
     }
 
-    fn add(&self, bytes: i64) -> i64 {
+    fn add_used_bytes(&self, bytes: i64) -> i64 {
         let used = self.used_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         #[expect(clippy::cast_precision_loss, reason = "exact up to petabytes")]
         gauge!(BYTES).set(used.max(0) as f64);
@@ -360,11 +363,11 @@ impl Inner {
     }
 }
 
-fn full(reason: &'static str) -> MediaError {
+fn storage_full_error(reason: &'static str) -> MediaError {
     counter!(FULL).increment(1);
     MediaError::Full(reason)
 }
 
-fn signed(bytes: u64) -> i64 {
+fn saturating_i64(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

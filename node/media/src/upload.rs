@@ -87,7 +87,7 @@ impl Upload {
 
     /// Opens the written data for reading from the start.
     pub fn reader(&self) -> Result<File, MediaError> {
-        let path = self.media.0.folder.incoming(self.pending.file.id);
+        let path = self.media.0.folder.incoming_path(self.pending.file.id);
         Ok(File::open(path)?)
     }
 
@@ -137,7 +137,7 @@ impl Upload {
     /// Makes the file durable, on disk or in the bucket.
     pub async fn finish(self) -> Result<StoredFile, MediaError> {
         let (upload, stored) = blocking(move || self.persist()).await?;
-        if stored.pending.file.place == MediaLocation::Bucket {
+        if stored.pending.file.location == MediaLocation::Bucket {
             let client = upload.media.0.client()?;
             let file = upload.reader()?;
             client.put(stored.id(), file, upload.bytes).await?;
@@ -148,7 +148,7 @@ impl Upload {
 
     fn persist(mut self) -> Result<(Self, StoredFile), MediaError> {
         let folder = &self.media.0.folder;
-        folder.mark(self.pending)?;
+        folder.create_marker(self.pending)?;
         let stored = StoredFile {
             attachments: std::mem::take(&mut self.attachments),
             media: self.media.clone(),
@@ -157,8 +157,8 @@ impl Upload {
         };
 
         // After the marker exists, so that a handover either sees the marker or stops this upload.
-        self.media.0.check_staying()?;
-        if self.pending.file.place != MediaLocation::Bucket {
+        self.media.0.check_not_leaving()?;
+        if self.pending.file.location != MediaLocation::Bucket {
             folder.persist(stored.id(), &self.file)?;
             self.reserved_bytes = 0;
         }
@@ -182,7 +182,7 @@ impl Drop for Upload {
         // A persisted file is already gone from here. After any other failure, the next startup
         // deletes it.
         drop(fs::remove_file(
-            self.media.0.folder.incoming(self.pending.file.id),
+            self.media.0.folder.incoming_path(self.pending.file.id),
         ));
         self.media.0.release(self.reserved_bytes);
     }

@@ -28,9 +28,9 @@ pub struct ServerContext<G> {
     pub(crate) registry: Registry,
     pub(crate) half_open: HalfOpen,
     /// One permit per connection.
-    pub(crate) connections: Arc<Semaphore>,
+    pub(crate) connection_permits: Arc<Semaphore>,
     pub(crate) handshakes: HandshakeLimiter,
-    log: EventLimiter,
+    log_limiter: EventLimiter,
 }
 
 /// Each client or address logs one line per cause in this interval. The `more` field counts
@@ -47,10 +47,10 @@ impl<G: Admission> ServerContext<G> {
             counters: Arc::new(Counters::new()),
             registry: Registry::new(),
             half_open: HalfOpen::new(&limits),
-            connections: Arc::new(Semaphore::new(limits.connections_max)),
+            connection_permits: Arc::new(Semaphore::new(limits.connections_max)),
             handshakes: HandshakeLimiter::new(limits.handshakes_max),
             limits,
-            log: EventLimiter::new(LOG_INTERVAL, LOG_LINES_MAX),
+            log_limiter: EventLimiter::new(LOG_INTERVAL, LOG_LINES_MAX),
         })
     }
 
@@ -71,7 +71,7 @@ impl<G: Admission> ServerContext<G> {
 
     /// Returns the permits of the connection limit. Each stands for one file descriptor.
     pub fn connection_permits(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.connections)
+        Arc::clone(&self.connection_permits)
     }
 
     pub fn open_connections(&self) -> usize {
@@ -95,7 +95,10 @@ impl<G: Admission> ServerContext<G> {
 
         let cause = reason.label();
         let detail = detail.to_string();
-        if let Some(suppressed) = self.log.allow((cause, address, &detail), self.now()) {
+        if let Some(suppressed) = self
+            .log_limiter
+            .allow((cause, address, &detail), self.now())
+        {
             tracing::info!(cause, %address, detail, more = suppressed, "connection refused");
         }
     }
@@ -104,7 +107,7 @@ impl<G: Admission> ServerContext<G> {
     pub(crate) fn record_malformed(&self, malformed: Malformed, address: IpAddr, client: &str) {
         self.counters.malformed(malformed.cause);
         let cause = malformed.cause.label();
-        if let Some(suppressed) = self.log.allow((cause, address, client), self.now()) {
+        if let Some(suppressed) = self.log_limiter.allow((cause, address, client), self.now()) {
             tracing::info!(cause, client, %address, more = suppressed, "malformed packet");
         }
     }
@@ -117,7 +120,7 @@ impl<G: Admission> ServerContext<G> {
         }
         let cause = close.cause.label();
         let reason = close.reason.label();
-        if let Some(suppressed) = self.log.allow((cause, client), self.now()) {
+        if let Some(suppressed) = self.log_limiter.allow((cause, client), self.now()) {
             let address = peer.address.ip();
             let listener = &peer.listener;
             tracing::info!(cause, reason, client, %address, %listener, more = suppressed, "connection closed");

@@ -101,9 +101,9 @@ impl Counters {
             open_connections: state("open"),
             opened_total: Transport::ALL
                 .map(|transport| counter!(OPENED, "transport" => transport.label())),
-            closed: by_cause(CLOSED, CloseCause::ALL.iter().map(|cause| cause.label())),
-            refused: by_cause(REFUSED, Refusal::ALL.iter().map(|cause| cause.label())),
-            malformed: by_cause(
+            closed: counters_by_cause(CLOSED, CloseCause::ALL.iter().map(|cause| cause.label())),
+            refused: counters_by_cause(REFUSED, Refusal::ALL.iter().map(|cause| cause.label())),
+            malformed: counters_by_cause(
                 MALFORMED,
                 MalformedCause::ALL.iter().map(|cause| cause.label()),
             ),
@@ -135,7 +135,7 @@ impl Counters {
         count(&self.malformed, cause as usize);
     }
 
-    pub(crate) fn opened(&self, transport: Transport) {
+    pub(crate) fn count_opened(&self, transport: Transport) {
         count(&self.opened_total, transport as usize);
     }
 
@@ -162,7 +162,10 @@ impl fmt::Debug for Counters {
     }
 }
 
-fn by_cause(name: &'static str, labels: impl Iterator<Item = &'static str>) -> Vec<Counter> {
+fn counters_by_cause(
+    name: &'static str,
+    labels: impl Iterator<Item = &'static str>,
+) -> Vec<Counter> {
     labels
         .map(|cause| counter!(name, "cause" => cause))
         .collect()

@@ -34,7 +34,7 @@ pub struct Outgoing {
     buffer: BytesMut,
     counters: Option<Arc<Counters>>,
     /// The socket is blocked, so the buffer counts as full.
-    is_held: bool,
+    is_blocked: bool,
     /// The client has received a block of a file stream on this connection.
     pub(crate) has_file_blocks: bool,
 }
@@ -71,7 +71,7 @@ impl Outgoing {
             limit: limit.map_or(u32::MAX, NonZeroU32::get),
             buffer: BytesMut::new(),
             counters: None,
-            is_held: false,
+            is_blocked: false,
             has_file_blocks: false,
         }
     }
@@ -104,7 +104,7 @@ impl Outgoing {
         };
         let packet = stripped.as_ref().unwrap_or(packet);
         debug_assert!(
-            !self.version.is_v5() || is_legal(packet),
+            !self.version.is_v5() || has_allowed_reason_codes(packet),
             "MQTT 5 does not allow this reason code in this packet: {packet:?}"
         );
 
@@ -151,12 +151,12 @@ impl Outgoing {
 
     /// Returns whether deliveries must pause until the buffer is flushed.
     pub fn is_full(&self) -> bool {
-        self.is_held || self.buffer.len() >= HIGH_WATER_BYTES
+        self.is_blocked || self.buffer.len() >= HIGH_WATER_BYTES
     }
 
     /// While held, [`Outgoing::is_full`] is true.
-    pub(crate) const fn hold(&mut self, is_held: bool) {
-        self.is_held = is_held;
+    pub(crate) const fn set_blocked(&mut self, is_blocked: bool) {
+        self.is_blocked = is_blocked;
     }
 
     /// Returns the buffered bytes.
@@ -171,7 +171,7 @@ impl Outgoing {
 }
 
 /// Returns whether a server may send all of the packet's reason codes in this packet type.
-fn is_legal(packet: &Packet) -> bool {
+fn has_allowed_reason_codes(packet: &Packet) -> bool {
     let kind = packet.kind();
     let all_allowed =
         |reasons: &[ReasonCode]| reasons.iter().all(|reason| reason.is_allowed_in(kind));

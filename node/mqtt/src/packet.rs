@@ -156,7 +156,7 @@ pub struct Connect {
     /// Extended authentication, if asked for.
     pub authentication_method: Option<String>,
     pub authentication_data: Option<Bytes>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
 }
 
 /// The message a server publishes when a client is gone.
@@ -194,7 +194,7 @@ pub struct ConnAck {
     /// Highest topic alias that the server accepts. 0 disables aliases.
     pub topic_alias_maximum: u16,
     pub reason_string: Option<String>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
     /// Wildcards in filters are supported.
     pub wildcard_available: bool,
     /// Subscription identifiers are supported.
@@ -223,7 +223,7 @@ impl ConnAck {
             assigned_client_id: None,
             topic_alias_maximum: 0,
             reason_string: None,
-            user: Vec::new(),
+            user_properties: Vec::new(),
             wildcard_available: true,
             subscription_ids_available: true,
             shared_available: true,
@@ -296,7 +296,7 @@ impl Ack {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AckProperties {
     pub reason_string: Option<String>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
 }
 
 /// SUBSCRIBE.
@@ -307,7 +307,7 @@ pub struct Subscribe {
     pub subscription_id: Option<NonZeroU32>,
     /// Never empty.
     pub filters: Vec<Subscription>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
 }
 
 /// One filter of a SUBSCRIBE.
@@ -358,7 +358,7 @@ pub struct Unsubscribe {
     pub packet_id: NonZeroU16,
     /// Never empty.
     pub filters: Vec<String>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
 }
 
 /// DISCONNECT.
@@ -369,7 +369,7 @@ pub struct Disconnect {
     /// Only from a client: overrides the session expiry.
     pub session_expiry: Option<u32>,
     pub reason_string: Option<String>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
     /// Only from a server: another server to use.
     pub server_reference: Option<String>,
 }
@@ -381,7 +381,7 @@ impl Disconnect {
             reason,
             session_expiry: None,
             reason_string: None,
-            user: Vec::new(),
+            user_properties: Vec::new(),
             server_reference: None,
         }
     }
@@ -395,5 +395,5 @@ pub struct Auth {
     pub method: Option<String>,
     pub data: Option<Bytes>,
     pub reason_string: Option<String>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
 }

@@ -63,7 +63,7 @@ pub struct Peer {
     pub address: SocketAddr,
     /// The address that the client connected to: this node's, or the one that the load balancer
     /// reports.
-    pub target: Option<SocketAddr>,
+    pub server_address: Option<SocketAddr>,
     pub listener: ListenerId,
     pub transport: Transport,
     /// The client's certificate chain, leaf first.

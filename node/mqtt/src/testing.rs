@@ -112,7 +112,7 @@ impl TestAdmission {
         self.change(|script| script.events.clone())
     }
 
-    pub(crate) fn closed(&self) -> Vec<CloseCause> {
+    pub(crate) fn close_causes(&self) -> Vec<CloseCause> {
         let events = self.events();
         let closed = events.iter().filter_map(|event| match event {
             Event::Closed(close) => Some(close.cause),
@@ -128,7 +128,7 @@ impl TestAdmission {
             .count()
     }
 
-    pub(crate) fn edge(&self, limits: Limits) -> Arc<ServerContext<Self>> {
+    pub(crate) fn server_context(&self, limits: Limits) -> Arc<ServerContext<Self>> {
         ServerContext::new(
             Arc::new(self.clone()),
             Arc::new(TestClock(Instant::now())),
@@ -306,7 +306,7 @@ pub(crate) fn connect(version: ProtocolVersion, keep_alive: u16) -> Vec<u8> {
 }
 
 /// The CONNACK that accepts it.
-pub(crate) const fn accepted(version: ProtocolVersion) -> &'static [u8] {
+pub(crate) const fn accepted_connack(version: ProtocolVersion) -> &'static [u8] {
     match version {
         ProtocolVersion::V31 | ProtocolVersion::V311 => b"\x20\x02\0\0",
         ProtocolVersion::V5 => b"\x20\x03\0\0\0",
@@ -357,7 +357,7 @@ pub(crate) async fn mqtt_handshake<S: AsyncRead + AsyncWrite + Unpin>(
         .write_all(&connect(version, keep_alive))
         .await
         .expect("open");
-    expect(stream, accepted(version)).await;
+    expect(stream, accepted_connack(version)).await;
 }
 
 pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {

@@ -47,7 +47,7 @@ pub(crate) async fn send(
     let tls = tls.map_err(|error| DeliveryError::permanent(error.to_string()))?;
     let mut connection = Box::pin(connect(server, tls, &from))
         .await
-        .map_err(|error| failure(&error))?;
+        .map_err(|error| to_delivery_error(&error))?;
 
     // RFC 6531, 3.2: only a server that offers SMTPUTF8 may be sent such an address.
     let has_utf8 = connection
@@ -65,7 +65,7 @@ pub(crate) async fn send(
         transfer(&mut connection, &mail(from, to, key, text)?).await
     };
     drop(timeout(QUIT_TIMEOUT, connection.abort()).await);
-    failures.extend(result.map_err(|error| failure(&error))?);
+    failures.extend(result.map_err(|error| to_delivery_error(&error))?);
     if failures.is_empty() {
         return Ok(());
     }
@@ -133,7 +133,9 @@ async fn transfer(
     for to in envelope.to() {
         match connection.command(Rcpt::new(to.clone(), Vec::new())).await {
             Ok(_) => {},
-            Err(error) if error.status().is_some() => failures.push((to.clone(), failure(&error))),
+            Err(error) if error.status().is_some() => {
+                failures.push((to.clone(), to_delivery_error(&error)));
+            },
             Err(error) => return Err(error),
         }
     }
@@ -145,7 +147,7 @@ async fn transfer(
     Ok(failures)
 }
 
-fn failure(error: &smtp::Error) -> DeliveryError {
+fn to_delivery_error(error: &smtp::Error) -> DeliveryError {
     DeliveryError {
         detail: error.to_string(),
         is_permanent: error.is_permanent(),

@@ -5,7 +5,7 @@ use umbel_core::alerts::{DeliveryError, Endpoint};
 
 use crate::{
     http,
-    text::{MessageText, escaped},
+    text::{MessageText, escape_html},
 };
 
 /// Slack reports errors with a code such as `channel_is_archived`.
@@ -15,7 +15,7 @@ pub(crate) async fn send(endpoint: &Endpoint, text: &MessageText) -> Result<(), 
     // Slack cannot escape `*`, `_` and `~`, so markup is disabled. Escaping stops `<!channel>` from
     // notifying the channel. Slack links URLs automatically.
     let body =
-        json!({ "text": escaped(&text.plain_text()), "mrkdwn": false, "unfurl_links": false });
+        json!({ "text": escape_html(&text.plain_text()), "mrkdwn": false, "unfurl_links": false });
     let response = http::post(endpoint, "", &[], body.to_string()).await?;
     let error_code = str::from_utf8(&response.body).ok().filter(|error_code| {
         let is_code = error_code

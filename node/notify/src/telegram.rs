@@ -9,7 +9,7 @@ use umbel_web::WebResponse;
 
 use crate::{
     http,
-    text::{MessageText, escaped},
+    text::{MessageText, escape_html},
 };
 
 #[derive(Default, Deserialize)]
@@ -68,13 +68,13 @@ pub(crate) fn check_response(mut response: WebResponse, token: &str) -> Result<(
 }
 
 fn html(text: &MessageText) -> String {
-    text.joined(|paragraph| {
-        let mut lines = vec![format!("<b>{}</b>", escaped(&paragraph.headline))];
-        lines.extend(paragraph.lines.iter().map(|line| escaped(line)));
+    text.join_paragraphs(|paragraph| {
+        let mut lines = vec![format!("<b>{}</b>", escape_html(&paragraph.headline))];
+        lines.extend(paragraph.lines.iter().map(|line| escape_html(line)));
         // Console URLs contain no quotes.
         let anchors = paragraph.links.iter();
         let anchors =
-            anchors.map(|(label, url)| format!("<a href=\"{}\">{label}</a>", escaped(url)));
+            anchors.map(|(label, url)| format!("<a href=\"{}\">{label}</a>", escape_html(url)));
         let anchors = anchors.collect::<Vec<_>>().join(" · ");
         lines.extend((!anchors.is_empty()).then_some(anchors));
         lines

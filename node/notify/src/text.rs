@@ -73,7 +73,7 @@ impl MessageText {
 
     /// Renders the message without markup.
     pub(crate) fn plain_text(&self) -> String {
-        self.joined(|paragraph| {
+        self.join_paragraphs(|paragraph| {
             let links = paragraph
                 .links
                 .iter()
@@ -84,11 +84,14 @@ impl MessageText {
     }
 
     /// Renders all paragraphs, separated by blank lines.
-    pub(crate) fn joined(&self, lines: impl Fn(&Paragraph) -> Vec<String>) -> String {
+    pub(crate) fn join_paragraphs(
+        &self,
+        render_lines: impl Fn(&Paragraph) -> Vec<String>,
+    ) -> String {
         let paragraphs = self
             .paragraphs
             .iter()
-            .map(|paragraph| lines(paragraph).join("\n"));
+            .map(|paragraph| render_lines(paragraph).join("\n"));
         paragraphs.collect::<Vec<_>>().join("\n\n")
     }
 }
@@ -147,7 +150,7 @@ fn format_timestamp(at: umbel_core::time::Timestamp) -> String {
 }
 
 /// Escapes the three characters that are special in both Slack and Telegram's HTML.
-pub(crate) fn escaped(text: &str) -> String {
+pub(crate) fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")

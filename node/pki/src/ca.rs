@@ -11,7 +11,7 @@ use rcgen::{KeyPair, PublicKeyData as _, SanType};
 use rustls_pki_types::DnsName;
 use thiserror::Error;
 use umbel_core::{
-    certificates::{KeyKind, shortened_validity},
+    certificates::{KeyKind, shortened_validity_warning},
     ids::DeviceId,
     time::Timestamp,
 };
@@ -199,7 +199,7 @@ impl CertificateAuthority {
 
     /// Returns a warning if this CA expires too early for a certificate with this validity.
     pub fn validity_warning(&self, validity: Duration, now: Timestamp) -> Option<String> {
-        shortened_validity(validity, now, self.signer.period().expires_at())
+        shortened_validity_warning(validity, now, self.signer.period().expires_at())
     }
 
     /// Issues a device certificate and key. The certificate is long-lived because nothing renews

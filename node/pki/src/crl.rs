@@ -56,7 +56,7 @@ impl Signer {
         };
 
         // The issuer follows the version and the algorithm.
-        self.as_issuer(params.signed_by(self.issuer())?.der(), 2)
+        self.sign_with_raw_issuer(params.signed_by(self.issuer())?.der(), 2)
     }
 }
 

@@ -65,7 +65,7 @@ pub struct RawNames {
 
 impl RawNames {
     /// The names of a malformed certificate are empty.
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
         let Ok((_, fields)) = parser.parse(certificate.as_ref()) else {
             return Self::default();

@@ -317,13 +317,22 @@ impl Signer {
         let signed = params.signed_by(key, &self.issuer)?;
         // The issuer follows the version, the serial number and the algorithm.
         Ok(SignedCertificate::from_certificate(
-            &self.as_issuer(signed.der(), 3)?.into(),
+            &self.sign_with_raw_issuer(signed.der(), 3)?.into(),
         ))
     }
 
     /// Makes field number `index` of a certificate or CRL name this CA exactly.
-    pub(crate) fn as_issuer(&self, der: &[u8], index: usize) -> Result<Vec<u8>, SignerError> {
-        Ok(with_issuer(der, index, &self.subject, self.issuer.key())?)
+    pub(crate) fn sign_with_raw_issuer(
+        &self,
+        der: &[u8],
+        issuer_index: usize,
+    ) -> Result<Vec<u8>, SignerError> {
+        Ok(with_issuer(
+            der,
+            issuer_index,
+            &self.subject,
+            self.issuer.key(),
+        )?)
     }
 }
 

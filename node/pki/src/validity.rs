@@ -199,7 +199,7 @@ impl Issuers {
         let mut period = ValidityPeriod::read(leaf);
         let mut current = leaf;
         for _ in 0..PATH_MAX {
-            if let Some(ca_period) = self.issuer_of(current) {
+            if let Some(ca_period) = self.issuer_validity(current) {
                 // Ignore the CA's `not_before`: only clock skew makes it later than that of a
                 // certificate it signed.
                 period.not_after = period.not_after.min(ca_period.not_after);
@@ -223,7 +223,7 @@ impl Issuers {
     /// Returns the validity period of the CA that signed a certificate. Old and new CAs often share
     /// a name, so their keys distinguish them. Key identifiers are only hints: if none matches, the
     /// signature decides.
-    fn issuer_of(&self, certificate: &X509Certificate<'_>) -> Option<ValidityPeriod> {
+    fn issuer_validity(&self, certificate: &X509Certificate<'_>) -> Option<ValidityPeriod> {
         let name = certificate.issuer().as_raw();
         let candidates = || self.issuers.iter().filter(|issuer| issuer.subject == name);
         let latest = |issuers: &mut dyn Iterator<Item = &Issuer>| {

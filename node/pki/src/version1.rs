@@ -42,12 +42,17 @@ impl<'a> Version1<'a> {
             let algorithms = self.algorithms.all.iter().copied();
             let matching = algorithms
                 .filter(|algorithm| *algorithm.signature_alg_id() == *signed.algorithm.value());
-            is_signed(&sequence(key), matching, &signed.content, &signed.signature)
+            is_signed(
+                &der_sequence(key),
+                matching,
+                &signed.content,
+                &signed.signature,
+            )
         };
 
         let is_trusted = roots.roots.iter().any(|ca| {
             ca.name_constraints.is_none()
-                && sequence(&ca.subject) == self.parsed.issuer().as_raw()
+                && der_sequence(&ca.subject) == self.parsed.issuer().as_raw()
                 && is_signer(&ca.subject_public_key_info)
         });
         if !is_trusted {
@@ -94,7 +99,7 @@ impl<'a> Version1<'a> {
 }
 
 /// Trust anchors store the content of a SEQUENCE without its header.
-fn sequence(content: &[u8]) -> Vec<u8> {
+fn der_sequence(content: &[u8]) -> Vec<u8> {
     yasna::construct_der(|writer| writer.write_sequence(|fields| fields.next().write_der(content)))
 }
 

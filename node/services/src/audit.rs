@@ -84,7 +84,7 @@ impl AuditWriter {
     }
 
     /// Allocates the ID of a new entry.
-    pub fn stamp(&self) -> AuditId {
+    pub fn next_entry_id(&self) -> AuditId {
         AuditId {
             at: self.now(),
             origin: self.origin,
@@ -259,7 +259,7 @@ fn loggable_values(entry: &Entry) -> [Option<&str>; 2] {
 fn log_unstored(entry: &Entry, message: &'static str) {
     count_entries("log", 1);
     let Entry {
-        by: actor,
+        caller: actor,
         verb,
         kind,
         name,
@@ -280,7 +280,7 @@ fn log_unstored(entry: &Entry, message: &'static str) {
         device,
         status,
         count,
-        request = entry.request,
+        request = entry.request_id,
         address = entry.address.map(tracing::field::display),
         before,
         after,
@@ -343,15 +343,15 @@ mod tests {
     #[test]
     fn shadow_values_stay_out_of_the_server_log() {
         let entry = |kind: &str| Entry {
-            stamp: AuditId {
+            id: AuditId {
                 at: Timestamp::default(),
                 origin: 1,
                 number: 1,
             },
-            by: String::new(),
-            proof: umbel_core::audit::AuditCredential::Local,
+            caller: String::new(),
+            credential: umbel_core::audit::AuditCredential::Local,
             address: None,
-            request: String::new(),
+            request_id: String::new(),
             verb: "change".to_owned(),
             kind: kind.to_owned(),
             name: None,

@@ -29,13 +29,13 @@ use crate::{
 const VERSION_BYTES_MAX: usize = 64;
 
 /// Runs configuration distribution and shadow reindexing until the handle is dropped.
-pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3] {
+pub fn spawn_tasks(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3] {
     let task = Task::new("configuration_reload").on(catalog.watch());
     let reload = {
         let catalog = Arc::clone(catalog);
         let fleet = fleet.clone();
         move || {
-            fleet.adopt_configurations(|| catalog.read(resources));
+            fleet.reload_configurations(|| catalog.read(resources));
             load_contracts(&catalog, &fleet);
             Next::Scheduled
         }
@@ -52,7 +52,7 @@ pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3
 
 /// Call this before the fleet serves requests, so that no shadow update escapes its schema.
 pub fn load_contracts(catalog: &CatalogStore, fleet: &LocalFleet) {
-    fleet.adopt_contracts(|| catalog.read(|catalog| catalog.snapshot(Kind::Type)));
+    fleet.reload_contracts(|| catalog.read(|catalog| catalog.snapshot(Kind::Type)));
 }
 
 /// Checks that a changed configuration is still deliverable when merged with all others.

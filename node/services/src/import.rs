@@ -203,7 +203,7 @@ async fn store_thing(
         .map(|device| device.record.attributes.clone())
         .unwrap_or_default();
     let replaced: BTreeMap<_, _> = before
-        .free
+        .free_form
         .keys()
         .chain(attributes.keys())
         .map(|key| (key, attributes.get(key)))

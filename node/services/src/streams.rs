@@ -69,7 +69,7 @@ pub fn follow(
     let task = Task::new("stream_reload").on(revision_watch.clone());
 
     let mut running_revisions = None;
-    let mut adopt = move || {
+    let mut reload = move || {
         let revision = *revision_watch.borrow();
         catalog.read(|catalog| {
             // Most catalog changes, such as logins, are unrelated.
@@ -78,16 +78,16 @@ pub fn follow(
                 && let Some(router) = router.upgrade()
             {
                 running_revisions = latest;
-                router.local().adopt_streams(catalog.streams());
-                router.adopt_profiles(catalog.profiles());
+                router.local().set_streams(catalog.streams());
+                router.set_profiles(catalog.profiles());
             }
         });
         adopted_revision.send_replace(revision);
         Next::Scheduled
     };
 
-    adopt();
-    task.spawn_fn(adopt)
+    reload();
+    task.spawn_fn(reload)
 }
 
 fn revisions(catalog: &Catalog) -> Vec<u64> {

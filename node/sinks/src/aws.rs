@@ -79,7 +79,7 @@ impl RequestBuilder<'_> {
     }
 
     /// Builds a request that neither runs a function nor sends a message.
-    pub(crate) fn test(&self) -> Result<Request<Full<Bytes>>, String> {
+    pub(crate) fn test_request(&self) -> Result<Request<Full<Bytes>>, String> {
         match (self.target.service, self.target.resource.as_deref()) {
             (AwsService::Lambda, function) => {
                 self.invoke(function.unwrap_or(TEST_RESOURCE), "DryRun", "{}".into())
@@ -157,7 +157,7 @@ pub(crate) enum AwsError {
 }
 
 impl AwsError {
-    pub(crate) fn of(response: &WebResponse) -> Self {
+    pub(crate) fn from_response(response: &WebResponse) -> Self {
         let body = String::from_utf8_lossy(&response.body);
         let contains_any = |patterns: &[&str]| patterns.iter().any(|needle| body.contains(needle));
         // A body can quote the payload or a name, so the causes that block the sink come last.
@@ -217,7 +217,7 @@ impl AwsError {
 /// Returns the cause of an error response, with AWS's error code. Omits the rest of the body,
 /// which can quote the payload.
 pub(crate) fn describe_error(response: &WebResponse) -> String {
-    let error = AwsError::of(response);
+    let error = AwsError::from_response(response);
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     body.get("__type")
         .and_then(Value::as_str)
@@ -242,9 +242,9 @@ pub(crate) fn failure_suffix(
     )
 }
 
-/// Evaluates the response to [`RequestBuilder::test`]. AWS checks the signature before the resource.
+/// Evaluates the response to [`RequestBuilder::test_request`]. AWS checks the signature before the resource.
 pub(crate) fn test_result(target: &AwsTarget, response: &WebResponse) -> Result<String, String> {
-    let error = AwsError::of(response);
+    let error = AwsError::from_response(response);
     // Sending messages needs no permission to read a queue's attributes.
     let is_expected = matches!(error, AwsError::NotFound | AwsError::Denied)
         && target.resource.is_none()
@@ -304,7 +304,7 @@ mod tests {
                 is_truncated: false,
             };
             assert_eq!(
-                AwsError::of(&response).class(&target(None)),
+                AwsError::from_response(&response).class(&target(None)),
                 expected,
                 "{body}"
             );

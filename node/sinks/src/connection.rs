@@ -74,7 +74,7 @@ impl InFlightRecord {
     }
 
     /// Counts a failure that this record may have caused.
-    pub(crate) fn record_failure(&mut self, error: &str, attempts: u32) {
+    pub(crate) fn record_failure(&mut self, error: &str, attempts_max: u32) {
         self.failures = self.failures.saturating_add(1);
         let first_failed_at = self
             .failure_history
@@ -83,7 +83,7 @@ impl InFlightRecord {
         self.failure_history = Some(FailureHistory {
             first_failed_at: first_failed_at.unwrap_or_else(Instant::now),
             last_sent_at: self.sent_at,
-            final_error: (self.failures >= attempts)
+            final_error: (self.failures >= attempts_max)
                 .then(|| format!("{error} (tried {} times)", self.failures)),
         });
     }
@@ -149,7 +149,10 @@ pub(crate) async fn connect(
     name: &Name,
     queue: &Arc<Queue>,
 ) -> Result<Box<dyn Connection>, String> {
-    let DecryptedSink { sink, cluster } = queue.host.open(name.clone()).await?;
+    let DecryptedSink {
+        sink,
+        cluster_name: cluster,
+    } = queue.host.open(name.clone()).await?;
     let host = Arc::clone(&queue.host);
     let tls = sink.tls.as_ref();
     Ok(match sink.target {
@@ -180,7 +183,10 @@ pub(crate) async fn test(
     host: Arc<dyn Host>,
     id: RecordId,
 ) -> Result<String, String> {
-    let DecryptedSink { sink, cluster } = definition.await?;
+    let DecryptedSink {
+        sink,
+        cluster_name: cluster,
+    } = definition.await?;
     let tls = sink.tls.as_ref();
 
     match sink.target {

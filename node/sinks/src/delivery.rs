@@ -53,9 +53,9 @@ pub(crate) struct Delivery {
     /// Failures since the destination last accepted a record.
     failures: u32,
     /// Dead letters since the last accepted record.
-    dead_letters: u32,
+    dead_letter_count: u32,
     /// Probes since the last accepted record.
-    probes: usize,
+    probe_count: usize,
     /// Send time of the latest accepted record.
     accepted_at: Option<Instant>,
 }
@@ -65,7 +65,7 @@ struct Batch {
     dead_letters: Vec<StoredDeadLetter>,
     end: Position,
     /// The number of the first record after it.
-    next: u64,
+    next_number: u64,
 }
 
 impl Delivery {
@@ -77,8 +77,8 @@ impl Delivery {
             run_id,
             batch: None,
             failures: 0,
-            dead_letters: 0,
-            probes: 0,
+            dead_letter_count: 0,
+            probe_count: 0,
             accepted_at: None,
         }
     }
@@ -99,7 +99,7 @@ impl Delivery {
         };
         let outbound = async {
             if target.outbound.is_empty() {
-                queue.stats.succeeded(Direction::Out);
+                queue.stats.record_success(Direction::Out);
             } else {
                 Box::pin(self.deliver_all()).await;
             }
@@ -151,7 +151,7 @@ impl Delivery {
         {
             self.queue
                 .stats
-                .failed(self.direction(), "the destination requested a retry delay");
+                .record_failure(self.direction(), "the destination requested a retry delay");
             sleep_until(until).await;
         }
     }
@@ -159,10 +159,12 @@ impl Delivery {
     async fn deliver(mut self) -> SpoolId {
         self.wait_for_retry_after().await;
         while self.has_spool() {
-            let pause = match self.with_one_connection().await {
+            let pause = match self.run_connection().await {
                 Ok(()) => RECONNECT_DELAY,
                 Err(failure) => {
-                    self.queue.stats.failed(self.direction(), &failure.detail);
+                    self.queue
+                        .stats
+                        .record_failure(self.direction(), &failure.detail);
                     if let Err(failure) = Box::pin(self.probe()).await {
                         tracing::debug!(sink = %self.name, why = failure.detail, "a probe failed");
                     }
@@ -174,17 +176,17 @@ impl Delivery {
             };
             sleep(pause).await;
         }
-        self.queue.stats.succeeded(self.direction());
+        self.queue.stats.record_success(self.direction());
         self.spool
     }
 
-    async fn with_one_connection(&mut self) -> Result<(), SendError> {
+    async fn run_connection(&mut self) -> Result<(), SendError> {
         let mut connection = Box::pin(connect(&self.name, &self.queue)).await?;
         if let Some(batch) = &mut self.batch {
             // Discard records that a full spool dropped in the meantime. They are already counted
             // as lost.
-            let first = self.queue.first(self.spool).await?;
-            batch.items.retain(|item| item.number >= first);
+            let first_number = self.queue.first(self.spool).await?;
+            batch.items.retain(|item| item.number >= first_number);
         }
         while self.has_spool() {
             if self.batch.is_none() {
@@ -213,8 +215,8 @@ impl Delivery {
     }
 
     fn report_state(&self) {
-        if self.dead_letters < REFUSALS_MAX {
-            self.queue.stats.succeeded(self.direction());
+        if self.dead_letter_count < REFUSALS_MAX {
+            self.queue.stats.record_success(self.direction());
         } else {
             self.queue.stats.mark_rejecting();
         }
@@ -222,11 +224,11 @@ impl Delivery {
 
     /// Reads the next batch, if any.
     async fn read(&self, records_max: usize, bytes_max: u64) -> Result<Option<Batch>, String> {
-        let oldest = self.queue.read(self.spool, records_max, bytes_max).await?;
-        let count = oldest.records.len();
+        let spool_batch = self.queue.read(self.spool, records_max, bytes_max).await?;
+        let count = spool_batch.records.len();
         // A probe reads the current batch again.
-        let first_unread = self.batch.as_ref().map_or(0, |batch| batch.next);
-        let next = oldest.first + count as u64;
+        let first_unread = self.batch.as_ref().map_or(0, |batch| batch.next_number);
+        let next_number = spool_batch.first_number + count as u64;
 
         let item = |(number, bytes): (u64, bytes::Bytes)| {
             Some(InFlightRecord {
@@ -240,23 +242,23 @@ impl Delivery {
                 outcome: None,
             })
         };
-        let items: Vec<_> = (oldest.first..)
-            .zip(oldest.records)
+        let items: Vec<_> = (spool_batch.first_number..)
+            .zip(spool_batch.records)
             .filter(|(number, _)| *number >= first_unread)
             .filter_map(item)
             .collect();
 
         let stats = &self.queue.stats;
-        let new_count = next.saturating_sub(first_unread.max(oldest.first));
-        stats.lost(LossReason::Damaged, new_count - items.len() as u64);
+        let new_count = next_number.saturating_sub(first_unread.max(spool_batch.first_number));
+        stats.record_lost(LossReason::Damaged, new_count - items.len() as u64);
         if self.batch.is_none() && self.queue.deferred_ids.borrow().is_empty() {
             stats.set_oldest(items.first().map(|first| first.record.received_at()));
         }
         Ok((new_count > 0).then_some(Batch {
-            next,
+            next_number,
             items,
             dead_letters: Vec::new(),
-            end: oldest.end,
+            end: spool_batch.end,
         }))
     }
 
@@ -269,7 +271,7 @@ impl Delivery {
         if let (Some(batch), Some(next_batch)) = (&mut self.batch, next_batch) {
             batch.items.extend(next_batch.items);
             batch.end = next_batch.end;
-            batch.next = next_batch.next;
+            batch.next_number = next_batch.next_number;
         }
         Ok(())
     }
@@ -321,11 +323,11 @@ impl Delivery {
         let other_indices = (0..batch.items.len()).filter(|index| Some(*index) != suspect_index);
         let Some(index) = other_indices
             .cycle()
-            .nth(self.probes % batch.items.len().max(1))
+            .nth(self.probe_count % batch.items.len().max(1))
         else {
             return Ok(());
         };
-        self.probes += 1;
+        self.probe_count += 1;
 
         let (preceding_items, rest) = batch.items.split_at_mut(index);
         let Some(probe) = rest.first_mut() else {
@@ -368,10 +370,10 @@ impl Delivery {
             .items
             .iter()
             .filter(|item| item.outcome == Some(Outcome::Delivered));
-        let before = self.accepted_at;
+        let previous_accepted_at = self.accepted_at;
         let latest = accepted.map(|item| item.sent_at).max();
-        self.accepted_at = before.max(latest);
-        for accepted_at in [before, latest].into_iter().flatten() {
+        self.accepted_at = previous_accepted_at.max(latest);
+        for accepted_at in [previous_accepted_at, latest].into_iter().flatten() {
             batch
                 .items
                 .iter_mut()
@@ -385,7 +387,7 @@ impl Delivery {
             match item.outcome {
                 Some(Outcome::Delivered) => delivered += 1,
                 Some(Outcome::Refused(reason)) => {
-                    self.dead_letters = self.dead_letters.saturating_add(1);
+                    self.dead_letter_count = self.dead_letter_count.saturating_add(1);
                     // The text after the colon may quote the record, and permission to view a sink
                     // does not imply permission to view devices.
                     let cause = reason.split(": ").next().unwrap_or_default();
@@ -404,8 +406,8 @@ impl Delivery {
         stats.skipped(skipped);
         if delivered > 0 {
             self.failures = 0;
-            self.dead_letters = 0;
-            self.probes = 0;
+            self.dead_letter_count = 0;
+            self.probe_count = 0;
         }
         if let Some(finished_batch) = self.batch.take_if(|batch| batch.items.is_empty()) {
             self.queue
@@ -448,7 +450,7 @@ fn prepare(items: &mut [InFlightRecord], run_id: u64, queue: &Queue) {
         let is_inherited = if record.id.is_logged() {
             record.received_at() < queue.started_at
         } else {
-            record.id.run != run_id
+            record.id.run_id != run_id
         };
         record.is_late |= is_inherited || now.since(record.received_at()) > LATE_AFTER;
         item.sent_at = sent_at;

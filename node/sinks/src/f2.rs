@@ -54,7 +54,7 @@ pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
     let payload = str::from_utf8(&message.payload).ok()?;
 
     let mut out = JsonObjectWriter::new();
-    out.text("timestamp", &timestamp(message.received_at))
+    out.text("timestamp", &format_timestamp(message.received_at))
         .text("topic", &message.topic)
         .text("topic_type", topic.kind)
         .text("device_mac", &topic.controller)
@@ -72,7 +72,7 @@ pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
 
 /// Returns a key and value for `processed-iot-data` for each reading that has numeric IDs. Includes
 /// both spellings of the ID fields, for two generations of consumers.
-pub(crate) fn processed(
+pub(crate) fn encode_processed(
     report: &Report,
     topic: &str,
     row_ids: Option<&RowIds>,
@@ -81,7 +81,7 @@ pub(crate) fn processed(
     let levels = Topic::parse(topic);
     let record = |(device, datapoint, value)| {
         let mut out = JsonObjectWriter::new();
-        out.text("timestamp", &timestamp(report.at))
+        out.text("timestamp", &format_timestamp(report.at))
             .value("device_id", device)
             .value("datapoint_id", datapoint)
             .value("deviceid", device)
@@ -173,7 +173,7 @@ fn device_id(report: &Report, topic: &str, ids: &NumericIds) -> Option<i32> {
 }
 
 /// Formats a UTC time like Python's `isoformat`.
-fn timestamp(at: Timestamp) -> String {
+fn format_timestamp(at: Timestamp) -> String {
     let seconds = Timestamp::from_millis(at.seconds() * 1000).rfc3339();
     let seconds = seconds.get(..19).unwrap_or_default();
     let millis = at.millis() % 1000;
@@ -220,7 +220,7 @@ mod tests {
             datapoints: map(&[("heat", 9), ("s/heat", 2)]),
         };
         let values = [("heat", 24.5), ("unknown", 1.0), ("3", 680.0)];
-        let of = |device, topic| processed(&report(device, &values), topic, None, &ids);
+        let of = |device, topic| encode_processed(&report(device, &values), topic, None, &ids);
         let records = of("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-1");
         let keys: Vec<_> = records.iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["5:2", "5:3"]);

@@ -63,7 +63,7 @@ impl JsonObjectWriter {
 }
 
 /// Encodes a record in the Umbel format.
-pub(crate) fn umbel(record: &Record) -> String {
+pub(crate) fn umbel_json(record: &Record) -> String {
     let mut out = JsonObjectWriter::new();
     out.value("version", VERSION)
         .text("id", &record.id.to_string())
@@ -96,7 +96,7 @@ pub(crate) fn cloud_event(record: &Record) -> String {
         .text("subject", &record.key())
         .text("time", &time.rfc3339())
         .text("datacontenttype", "application/json")
-        .value("data", umbel(record));
+        .value("data", umbel_json(record));
     out.end()
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn cloud_event(record: &Record) -> String {
 pub(crate) fn raw_payload(record: &Record) -> Bytes {
     match &record.body {
         Body::Message(message) => message.payload.clone(),
-        Body::Report(..) => umbel(record).into(),
+        Body::Report(..) => umbel_json(record).into(),
     }
 }
 
@@ -182,7 +182,7 @@ mod tests {
             id,
             is_late,
             body,
-            ids: None,
+            row_ids: None,
         }
     }
 
@@ -198,7 +198,7 @@ mod tests {
             "specversion": "1.0", "id": ours["id"], "source": "/umbel/streams/s", "type": "umbel.report.v1",
             "subject": "d", "time": time, "datacontenttype": "application/json", "data": ours,
         });
-        assert_eq!(umbel(&record).parse::<Value>().unwrap(), ours);
+        assert_eq!(umbel_json(&record).parse::<Value>().unwrap(), ours);
         assert_eq!(cloud_event(&record).parse::<Value>().unwrap(), event);
     }
 
@@ -212,7 +212,7 @@ mod tests {
             let mut report = report("d", &[]);
             let (kind, data) = ("k".to_owned(), data.to_owned());
             report.event = Some(Box::new(umbel_core::streams::Event { kind, data }));
-            let read: Value = umbel(&record(Body::Report(report, "t".to_owned())))
+            let read: Value = umbel_json(&record(Body::Report(report, "t".to_owned())))
                 .parse()
                 .unwrap();
             assert!(read["event"].get(member).is_some(), "{read}");
@@ -233,7 +233,7 @@ mod tests {
             (deep.as_bytes(), "payload_text", json!(deep)),
             (b"\xff\0", "payload_base64", json!("/wA=")),
         ] {
-            let line = umbel(&record(Body::Message(message("t", payload))));
+            let line = umbel_json(&record(Body::Message(message("t", payload))));
             let read: Value = line.parse().unwrap();
             assert_eq!((&read[member], &read["late"]), (&value, &json!(true)));
             assert!(!line.contains('\n'));

@@ -43,7 +43,7 @@ pub struct DecryptedSink {
     /// The sink, with decrypted secrets.
     pub sink: Sink,
     /// Unique ID of this cluster.
-    pub cluster: String,
+    pub cluster_name: String,
 }
 
 /// Failure to publish a message from another broker.

@@ -81,9 +81,9 @@ pub(crate) fn check(target: &Kafka, tls: Option<&Tls>) -> Result<(), (&'static s
 #[derive(Clone, Default)]
 struct ConnectionMonitor {
     /// The last connection error.
-    cause: Arc<Mutex<Option<String>>>,
+    last_error: Arc<Mutex<Option<String>>>,
     /// All brokers are down, or the producer had a fatal error.
-    down: watch::Sender<bool>,
+    is_down: watch::Sender<bool>,
 }
 
 impl ClientContext for ConnectionMonitor {
@@ -93,12 +93,12 @@ impl ClientContext for ConnectionMonitor {
 
     fn error(&self, error: KafkaError, reason: &str) {
         let code = error.rdkafka_error_code();
-        let mut cause = self.cause.lock();
-        if code != Some(Code::AllBrokersDown) || cause.is_none() {
-            *cause = Some(reason.to_owned());
+        let mut last_error = self.last_error.lock();
+        if code != Some(Code::AllBrokersDown) || last_error.is_none() {
+            *last_error = Some(reason.to_owned());
         }
         if matches!(code, Some(Code::AllBrokersDown | Code::Fatal)) {
-            self.down.send_replace(true);
+            self.is_down.send_replace(true);
         }
     }
 }
@@ -106,18 +106,18 @@ impl ClientContext for ConnectionMonitor {
 impl ConnectionMonitor {
     /// Records that a broker responded.
     fn mark_up(&self) {
-        self.down.send_if_modified(std::mem::take);
+        self.is_down.send_if_modified(std::mem::take);
     }
 
     async fn wait_until_down(&self) {
-        drop(self.down.subscribe().wait_for(|is_down| *is_down).await);
+        drop(self.is_down.subscribe().wait_for(|is_down| *is_down).await);
         sleep(BROKERS_DOWN_GRACE).await;
     }
 
-    fn unreachable(&self) -> String {
-        let cause = self.cause.lock().clone();
-        let cause = cause.unwrap_or_else(|| "no answer in time".to_owned());
-        format!("Kafka cannot be reached: {cause}")
+    fn unreachable_message(&self) -> String {
+        let last_error = self.last_error.lock().clone();
+        let last_error = last_error.unwrap_or_else(|| "no answer in time".to_owned());
+        format!("Kafka cannot be reached: {last_error}")
     }
 }
 
@@ -193,7 +193,7 @@ impl Producer {
     async fn has_topic(&self) -> Result<bool, String> {
         let topic = &self.target.topic;
         for timeout in METADATA_TIMEOUTS_MILLIS.map(Duration::from_millis) {
-            let was_down = *self.monitor.down.borrow();
+            let was_down = *self.monitor.is_down.borrow();
             let client = self.client.get().clone();
             let name = topic.clone();
             let lookup = spawn_blocking(move || {
@@ -210,7 +210,7 @@ impl Producer {
                 None => {},
             }
         }
-        Err(self.monitor.unreachable())
+        Err(self.monitor.unreachable_message())
     }
 
     async fn create_topic(&self, config: &ClientConfig) -> Result<(), String> {
@@ -251,11 +251,11 @@ impl Producer {
     fn encode(&self, record: &Record) -> Vec<(String, Vec<u8>)> {
         let texts = match (self.target.format, &record.body) {
             (Format::Plain, _) => return vec![(record.key(), format::raw_payload(record).into())],
-            (Format::Umbel, _) => vec![(record.key(), format::umbel(record))],
+            (Format::Umbel, _) => vec![(record.key(), format::umbel_json(record))],
             (Format::CloudEvents, _) => vec![(record.key(), format::cloud_event(record))],
             (Format::F2Raw, Body::Message(message)) => f2::raw(message).into_iter().collect(),
             (Format::F2Processed, Body::Report(report, topic)) => {
-                f2::processed(report, topic, record.ids.as_ref(), &self.target.ids)
+                f2::encode_processed(report, topic, record.row_ids.as_ref(), &self.target.ids)
             },
             (Format::F2Raw | Format::F2Processed, _) => Vec::new(),
         };
@@ -312,7 +312,8 @@ impl Producer {
                 report = delivery => report.ok(),
                 () = self.monitor.wait_until_down() => None,
             };
-            let report = report.ok_or_else(|| ProduceError::Failed(self.monitor.unreachable()))?;
+            let report =
+                report.ok_or_else(|| ProduceError::Failed(self.monitor.unreachable_message()))?;
             report.map_err(|(error, _)| self.classify_error(&error))?;
         }
         self.monitor.mark_up();
@@ -478,10 +479,10 @@ mod tests {
             number,
             bytes: Bytes::new(),
             record: Record {
-                id: RecordId { run: 1, number },
+                id: RecordId { run_id: 1, number },
                 is_late: false,
                 body: Body::Message(message),
-                ids: None,
+                row_ids: None,
             },
             failures: 0,
             sent_at: Instant::now(),

@@ -55,7 +55,7 @@ pub(crate) struct Queue {
     pub(crate) stats: Stats,
     pub(crate) started_at: Timestamp,
     /// The numbers of the records in the spool.
-    pub(crate) spooled: Mutex<Range<u64>>,
+    pub(crate) spooled_range: Mutex<Range<u64>>,
     pub(crate) deferred_ids: watch::Sender<BTreeSet<SpoolId>>,
     /// The time before which a newly deferred destination wants no retry.
     pub(crate) deferred_until: Mutex<Option<tokio::time::Instant>>,
@@ -71,9 +71,9 @@ pub(crate) struct Queue {
 #[derive(Default)]
 struct Pending {
     frames: Vec<u8>,
-    records: u64,
+    record_count: u64,
     /// The starts of the frames with [`OnReject::Retry`].
-    retried: Vec<usize>,
+    retry_offsets: Vec<usize>,
     flushed: watch::Sender<Option<Flushed>>,
 }
 
@@ -99,7 +99,10 @@ impl Spools {
             headroom,
         );
         let excess = if headroom == DiskHeadroom::Tight {
-            self.dead_letters.waiting().1.saturating_sub(dead_limit)
+            self.dead_letters
+                .backlog_size()
+                .1
+                .saturating_sub(dead_limit)
         } else {
             0
         };
@@ -112,7 +115,7 @@ impl Queue {
         Self {
             dir: dir.to_owned(),
             started_at: host.now(),
-            spooled: Mutex::default(),
+            spooled_range: Mutex::default(),
             deferred_ids: watch::Sender::default(),
             deferred_until: Mutex::default(),
             host,
@@ -152,7 +155,7 @@ impl Queue {
         let start = pending.frames.len();
         if start >= PENDING_BYTES_MAX {
             drop(pending);
-            self.stats.lost(
+            self.stats.record_lost(
                 LossReason::DiskSlow,
                 u64::from(on_reject == OnReject::CountLoss),
             );
@@ -165,13 +168,13 @@ impl Queue {
         if pending.frames.len() - start > RECORD_BYTES_MAX {
             pending.frames.truncate(start);
             drop(pending);
-            self.stats.lost(LossReason::TooLarge, 1);
+            self.stats.record_lost(LossReason::TooLarge, 1);
             return RecordState::TooLarge;
         }
 
-        pending.records += 1;
+        pending.record_count += 1;
         if on_reject == OnReject::Retry {
-            pending.retried.push(start);
+            pending.retry_offsets.push(start);
         }
         let range = start + frame::OVERHEAD..pending.frames.len();
         let state = RecordState::Buffered(range, pending.flushed.subscribe());
@@ -206,7 +209,7 @@ impl Queue {
             // Take the frames under the store lock, so that concurrent flushes stay in order.
             let mut store = queue.store.lock();
             let pending = std::mem::take(&mut *queue.pending.lock());
-            let mut unwritten_records = pending.records - pending.retried.len() as u64;
+            let mut unwritten_records = pending.record_count - pending.retry_offsets.len() as u64;
             let mut rest = pending.frames.as_slice();
 
             let result = queue.with_locked_spools(&mut store, |spools, headroom| {
@@ -221,17 +224,19 @@ impl Queue {
                     .append_prefix(&mut rest, limit, overflow_policy);
                 let accepted_bytes = pending.frames.len() - rest.len();
                 let retried = pending
-                    .retried
+                    .retry_offsets
                     .iter()
                     .filter(|start| **start >= accepted_bytes);
                 spools.waiting.uncount_rejected(retried.count() as u64);
                 appended
             });
 
-            queue.stats.lost(LossReason::DiskError, unwritten_records);
+            queue
+                .stats
+                .record_lost(LossReason::DiskError, unwritten_records);
             pending.flushed.send_replace(Some(Flushed {
-                accepted: pending.frames.len() - rest.len(),
-                rejected: rest.to_vec(),
+                accepted_bytes: pending.frames.len() - rest.len(),
+                rejected_frames: rest.to_vec(),
             }));
             queue.has_records.notify_one();
             result
@@ -256,7 +261,7 @@ impl Queue {
                 {
                     // A small backlog stays: it was acknowledged, and dropping it frees little space.
                     let min_bytes = segment_bytes(limits.bytes_max);
-                    while spool.waiting().1 > min_bytes
+                    while spool.backlog_size().1 > min_bytes
                         && matches!(
                             queue.host.disk_headroom(),
                             DiskHeadroom::Short | DiskHeadroom::None
@@ -356,7 +361,7 @@ impl Queue {
     /// moved.
     pub(crate) async fn retry_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
         let total = self
-            .with_spools(|_, spools, _| Ok(spools.dead_letters.waiting().0))
+            .with_spools(|_, spools, _| Ok(spools.dead_letters.backlog_size().0))
             .await?;
         let mut moved = 0;
         while moved < total {
@@ -381,12 +386,12 @@ impl Queue {
     ) -> io::Result<u64> {
         let bytes_max = self.limits.lock().bytes_max;
         let segment = segment_bytes(bytes_max);
-        let oldest = spools
+        let batch = spools
             .dead_letters
             .read(records_max, DEAD_READ_BYTES.min(segment))?;
-        let count = oldest.records.len() as u64;
+        let count = batch.records.len() as u64;
         let mut frames = Vec::new();
-        for letter in oldest
+        for letter in batch
             .records
             .into_iter()
             .filter_map(StoredDeadLetter::decode)
@@ -406,13 +411,13 @@ impl Queue {
         spools
             .waiting
             .append(&frames, limit, OverflowPolicy::DropNewest)?;
-        spools.dead_letters.commit(oldest.end).map(|()| count)
+        spools.dead_letters.commit(batch.end).map(|()| count)
     }
 
     /// Deletes all dead letters and returns their count.
     pub(crate) async fn delete_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
         self.with_spools(|_, spools, _| {
-            let (count, _) = spools.dead_letters.waiting();
+            let (count, _) = spools.dead_letters.backlog_size();
             spools.dead_letters.clear().map(|()| count)
         })
         .await
@@ -479,9 +484,10 @@ impl Queue {
             } else {
                 LossReason::DiskFull
             };
-            self.stats.lost(overflow_reason, losses.overflowed);
-            self.stats.lost(LossReason::DiskError, losses.unwritten);
-            self.stats.lost(LossReason::Damaged, losses.damaged);
+            self.stats.record_lost(overflow_reason, losses.overflowed);
+            self.stats
+                .record_lost(LossReason::DiskError, losses.unwritten);
+            self.stats.record_lost(LossReason::Damaged, losses.damaged);
         }
         self.publish_backlog(spools);
         result

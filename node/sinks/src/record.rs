@@ -27,7 +27,7 @@ pub(crate) struct Record {
     pub(crate) is_late: bool,
     pub(crate) body: Body,
     /// Set for reports from a controller's sensor.
-    pub(crate) ids: Option<RowIds>,
+    pub(crate) row_ids: Option<RowIds>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -81,7 +81,7 @@ impl Record {
         let mut reader = Reader(bytes);
         let is_late = reader.flag()?;
         let kind = reader.byte()?;
-        let run = reader.number()?;
+        let run_id = reader.number()?;
         let number = reader.number()?;
         let received_at = reader.time()?;
         let topic = reader.text()?;
@@ -91,15 +91,15 @@ impl Record {
             MESSAGE => Body::Message(reader.message(received_at, topic)?),
             _ => return None,
         };
-        let ids = match kind {
+        let row_ids = match kind {
             NUMBERED_REPORT => Some(reader.row_ids()?),
             _ => None,
         };
         Some(Self {
-            id: RecordId { run, number },
+            id: RecordId { run_id, number },
             is_late,
             body,
-            ids,
+            row_ids,
         })
     }
 }
@@ -120,9 +120,9 @@ pub(crate) fn put_report(
     id: RecordId,
     topic: &str,
     report: &Report,
-    ids: Option<&RowIds>,
+    row_ids: Option<&RowIds>,
 ) {
-    let kind = ids.map_or(REPORT, |_| NUMBERED_REPORT);
+    let kind = row_ids.map_or(REPORT, |_| NUMBERED_REPORT);
     put_head(out, kind, id, report.received_at, topic);
     put_bytes(out, report.device.as_str());
     put_bytes(out, report.stream.as_ref());
@@ -138,11 +138,11 @@ pub(crate) fn put_report(
         put_bytes(out, &event.kind);
         put_bytes(out, &event.data);
     });
-    if let Some(ids) = ids {
-        out.put_i32_le(ids.controller);
-        out.put_i32_le(ids.device);
-        put_length(out, ids.datapoints.len());
-        for datapoint in &ids.datapoints {
+    if let Some(row_ids) = row_ids {
+        out.put_i32_le(row_ids.controller);
+        out.put_i32_le(row_ids.device);
+        put_length(out, row_ids.datapoints.len());
+        for datapoint in &row_ids.datapoints {
             out.put_i32_le(*datapoint);
         }
     }
@@ -210,7 +210,7 @@ impl StoredDeadLetter {
 
 fn put_head(out: &mut Vec<u8>, kind: u8, id: RecordId, received_at: Timestamp, topic: &str) {
     out.extend([u8::from(false), kind]);
-    out.put_u64_le(id.run);
+    out.put_u64_le(id.run_id);
     out.put_u64_le(id.number);
     out.put_u64_le(received_at.millis());
     put_bytes(out, topic);
@@ -344,7 +344,7 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) const ID: RecordId = RecordId {
-        run: 0xab,
+        run_id: 0xab,
         number: 2,
     };
     /// 2026-12-05T08:00:30.311Z
@@ -385,7 +385,7 @@ pub(crate) mod tests {
                 id,
                 is_late,
                 body,
-                ids
+                row_ids: ids
             })
         );
     }
@@ -409,7 +409,7 @@ pub(crate) mod tests {
                 id: ID,
                 is_late: false,
                 body: Body::Message(message(topic, b"")),
-                ids: None,
+                row_ids: None,
             };
             assert_eq!(record.key(), key);
         }
@@ -438,7 +438,7 @@ pub(crate) mod tests {
             bytes,
             [b"\0\x03", NAME, TIME, names, TIME, rest, behind].concat()
         );
-        assert_eq!(Record::decode(bytes.into()).unwrap().ids, Some(ids));
+        assert_eq!(Record::decode(bytes.into()).unwrap().row_ids, Some(ids));
     }
 
     #[test]

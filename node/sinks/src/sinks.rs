@@ -183,7 +183,7 @@ impl Sinks {
         } else {
             State::Starting
         };
-        queue.stats.restarted(state, sink.spool.bytes_max);
+        queue.stats.record_restart(state, sink.spool.bytes_max);
 
         if !sink.is_paused {
             let queue = Arc::clone(queue);
@@ -243,7 +243,7 @@ impl Sinks {
             ));
         };
         let id = RecordId {
-            run: self.run_id,
+            run_id: self.run_id,
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
         };
         let test = Box::pin(connection::test(
@@ -270,7 +270,7 @@ impl Sinks {
     pub async fn dead_letters(&self, sink: &Name, limit: usize) -> Result<Vec<DeadLetter>, String> {
         let to_view = |letter: StoredDeadLetter| {
             let record = Record::decode(letter.record)?;
-            let mut payload = format::umbel(&record);
+            let mut payload = format::umbel_json(&record);
             payload.truncate(payload.floor_char_boundary(SHOWN_BYTES_MAX));
             Some(DeadLetter {
                 id: record.id.to_string(),
@@ -392,9 +392,9 @@ impl Sinks {
         queue.ok_or_else(|| format!("there is no sink `{sink}` here"))
     }
 
-    fn id(&self) -> RecordId {
+    fn next_record_id(&self) -> RecordId {
         RecordId {
-            run: self.run_id,
+            run_id: self.run_id,
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
         }
     }
@@ -410,7 +410,7 @@ impl Sinks {
         message: &Message,
         id: Option<changes::RecordId>,
     ) -> Result<SpoolFuture, String> {
-        let id = id.map_or_else(|| self.id(), RecordId::from);
+        let id = id.map_or_else(|| self.next_record_id(), RecordId::from);
         let sinks = self.running.read();
         let running = sinks
             .get(sink)
@@ -474,13 +474,19 @@ impl SinkPort for Sinks {
             if sink.accepts_stream(output.stream, is_named) {
                 let pushed = output.reports.iter().map(|report| {
                     queue.push(|out| {
-                        put_report(out, self.id(), &output.message.topic, report, output.ids);
+                        put_report(
+                            out,
+                            self.next_record_id(),
+                            &output.message.topic,
+                            report,
+                            output.ids,
+                        );
                     })
                 });
                 receipts.extend(pushed);
             }
         }
-        spooled(receipts)
+        wait_if_any(receipts)
     }
 
     fn tap(&self, message: &Message) -> Option<SpoolFuture> {
@@ -494,10 +500,10 @@ impl SinkPort for Sinks {
             let is_echo =
                 || matches!(sink.target, Target::Mqtt(_)) && bridge::arrived_via(name, message);
             if sink.accepts_topic(&message.topic) && !is_echo() {
-                receipts.push(queue.push(|out| put_message(out, self.id(), message)));
+                receipts.push(queue.push(|out| put_message(out, self.next_record_id(), message)));
             }
         }
-        spooled(receipts)
+        wait_if_any(receipts)
     }
 }
 
@@ -505,6 +511,6 @@ fn folder(name: &Name, creation_revision: u64) -> String {
     format!("{name}{SEPARATOR}{creation_revision}")
 }
 
-fn spooled(receipts: Vec<Receipt>) -> Option<SpoolFuture> {
+fn wait_if_any(receipts: Vec<Receipt>) -> Option<SpoolFuture> {
     (!receipts.is_empty()).then(|| wait_for_all(receipts))
 }

@@ -63,7 +63,7 @@ struct Inner {
     deferred: BTreeMap<u64, State>,
     /// Whether a bridge has its inbound connections. `None` while it connects.
     is_receiving: Option<bool>,
-    oldest: Option<Timestamp>,
+    oldest_received_at: Option<Timestamp>,
     error_logged_at: Timestamp,
     /// An error was logged, and the recovery has not been logged yet.
     is_error_logged: bool,
@@ -94,7 +94,7 @@ impl Stats {
     }
 
     /// Resets the state after the sink's definition changed.
-    pub(crate) fn restarted(&self, state: State, spool_bytes_max: u64) {
+    pub(crate) fn record_restart(&self, state: State, spool_bytes_max: u64) {
         let mut inner = self.inner.lock();
         inner.outbound = state;
         inner.inbound = State::Ok;
@@ -112,15 +112,15 @@ impl Stats {
         self.inner.lock().is_receiving = is_receiving;
     }
 
-    pub(crate) fn succeeded(&self, direction: Direction) {
-        let has_failed = self.set(direction, State::Ok) == State::Failing;
+    pub(crate) fn record_success(&self, direction: Direction) {
+        let has_failed = self.replace_state(direction, State::Ok) == State::Failing;
         if has_failed && std::mem::take(&mut self.inner.lock().is_error_logged) {
             tracing::info!(sink = self.name, "the sink has recovered");
         }
     }
 
-    pub(crate) fn failed(&self, direction: Direction, detail: &str) {
-        self.set(direction, State::Failing);
+    pub(crate) fn record_failure(&self, direction: Direction, detail: &str) {
+        self.replace_state(direction, State::Failing);
         self.inner.lock().status.retries += 1;
         self.count(names::RETRIES, 1);
         self.record_error(detail);
@@ -128,7 +128,7 @@ impl Stats {
 
     /// Marks the sink as failing because its destination rejects every record.
     pub(crate) fn mark_rejecting(&self) {
-        self.set(Direction::Out, State::Failing);
+        self.replace_state(Direction::Out, State::Failing);
     }
 
     /// Records an error without changing the sink's state.
@@ -159,7 +159,7 @@ impl Stats {
         self.count(names::SKIPPED, count);
     }
 
-    pub(crate) fn lost(&self, loss: LossReason, count: u64) {
+    pub(crate) fn record_lost(&self, loss: LossReason, count: u64) {
         if count == 0 {
             return;
         }
@@ -183,17 +183,17 @@ impl Stats {
     }
 
     /// Updates the spool and dead-letter counts.
-    pub(crate) fn spooled(&self, waiting: u64, bytes: u64, dead_letters: u64) {
+    pub(crate) fn set_backlog(&self, waiting: u64, bytes: u64, dead_letters: u64) {
         let mut inner = self.inner.lock();
         inner.status.waiting = waiting;
         inner.status.waiting_bytes = bytes;
         inner.status.dead_letters = dead_letters;
-        inner.oldest = inner.oldest.filter(|_| waiting > 0);
+        inner.oldest_received_at = inner.oldest_received_at.filter(|_| waiting > 0);
     }
 
     /// Sets the receive time of the oldest spooled record.
     pub(crate) fn set_oldest(&self, received_at: Option<Timestamp>) {
-        self.inner.lock().oldest = received_at;
+        self.inner.lock().oldest_received_at = received_at;
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -205,7 +205,10 @@ impl Stats {
                 .values()
                 .copied()
                 .fold(inner.outbound.max(inner.inbound), Ord::max),
-            lag: inner.oldest.map(|at| now.since(at)).unwrap_or_default(),
+            lag: inner
+                .oldest_received_at
+                .map(|at| now.since(at))
+                .unwrap_or_default(),
             ..inner.status.clone()
         }
     }
@@ -229,7 +232,7 @@ impl Stats {
     }
 
     /// Sets the state and returns the previous one.
-    fn set(&self, direction: Direction, state: State) -> State {
+    fn replace_state(&self, direction: Direction, state: State) -> State {
         let mut inner = self.inner.lock();
         let current = match direction {
             Direction::Out => &mut inner.outbound,

@@ -92,7 +92,7 @@ impl Endpoint {
                 WebhookProtocol::Plain => {
                     self.request(record.id, plain_content_type(record), raw_payload(record))?
                 },
-                WebhookProtocol::Aws(target) => match self.aws(target).delivery(record) {
+                WebhookProtocol::Aws(target) => match self.aws_builder(target).delivery(record) {
                     Ok(request) => request,
                     Err(reason) => {
                         item.outcome = Some(Outcome::Refused(reason));
@@ -138,7 +138,7 @@ impl Endpoint {
     fn classify(&self, response: &WebResponse, resource: Option<&str>) -> (ErrorClass, SendError) {
         let (class, cause) = match self.target.aws() {
             Some(target) => {
-                let error = AwsError::of(response);
+                let error = AwsError::from_response(response);
                 (
                     error.class(target),
                     aws::failure_suffix(target, resource, response),
@@ -153,7 +153,7 @@ impl Endpoint {
         (class, failure)
     }
 
-    fn aws<'a>(&'a self, target: &'a AwsTarget) -> aws::RequestBuilder<'a> {
+    fn aws_builder<'a>(&'a self, target: &'a AwsTarget) -> aws::RequestBuilder<'a> {
         aws::RequestBuilder {
             target,
             endpoint: &self.target.url,
@@ -174,7 +174,7 @@ impl Endpoint {
         }
 
         let request = match self.target.aws() {
-            Some(target) => self.aws(target).test()?,
+            Some(target) => self.aws_builder(target).test_request()?,
             None => self.request(id, CLOUD_EVENTS, test_event(id, self.host.now()).into())?,
         };
         let response = self.web.call(request, BOUNDS).await;

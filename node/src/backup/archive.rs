@@ -24,14 +24,14 @@ pub(super) struct Archive<R = Box<dyn Read + Send>> {
     /// The catalog's encryption key. It precedes the first shard.
     pub(super) key: Option<WrappedKey>,
     /// The shards read so far, without the catalog.
-    shards: u16,
+    shards_read: u16,
     /// The frame that was read ahead, once the shards have ended.
-    next: Option<Frame>,
+    next_frame: Option<Frame>,
     history_files: u64,
     media_files: u64,
     firmware_files: u64,
     /// The origin and the path of each damaged history file.
-    pub(super) damaged: Vec<(u64, String)>,
+    pub(super) damaged_files: Vec<(u64, String)>,
     pub(super) omitted_shards: Vec<u16>,
     pub(super) omitted_files: Vec<Omission>,
     /// The nodes that owned a shard.
@@ -62,12 +62,12 @@ impl<R: Read> Archive<R> {
             is_encrypted,
             manifest,
             key: None,
-            shards: 0,
-            next: None,
+            shards_read: 0,
+            next_frame: None,
             history_files: 0,
             media_files: 0,
             firmware_files: 0,
-            damaged: Vec::new(),
+            damaged_files: Vec::new(),
             omitted_shards: Vec::new(),
             omitted_files: Vec::new(),
             owners: BTreeSet::new(),
@@ -87,9 +87,9 @@ impl<R: Read> Archive<R> {
                 Frame::Shard(header) => {
                     let shard = ShardId(header.shard);
                     // The catalog, if present, follows all shards.
-                    let is_catalog = shard == ShardId::META && self.shards == expected;
+                    let is_catalog = shard == ShardId::META && self.shards_read == expected;
                     ensure!(
-                        is_catalog || header.shard == self.shards,
+                        is_catalog || header.shard == self.shards_read,
                         "shard {shard} is out of order"
                     );
                     self.owners.insert(header.node);
@@ -97,20 +97,20 @@ impl<R: Read> Archive<R> {
                     let mut snapshot = Snapshot::new(&mut self.frames);
                     let outcome = read(shard, &mut snapshot);
                     if snapshot.finish()? {
-                        self.shards += u16::from(!is_catalog);
+                        self.shards_read += u16::from(!is_catalog);
                         return outcome.map(Some);
                     }
                 },
-                Frame::Key(key) if self.shards == 0 => self.key = Some(key),
+                Frame::Key(key) if self.shards_read == 0 => self.key = Some(key),
                 Frame::Omitted(Omission::Shard(shard)) => {
-                    ensure!(shard == self.shards, "shard {shard} is out of order");
+                    ensure!(shard == self.shards_read, "shard {shard} is out of order");
                     self.omitted_shards.push(shard);
-                    self.shards += 1;
+                    self.shards_read += 1;
                 },
                 frame @ (Frame::File(_) | Frame::Omitted(_) | Frame::End(_)) => {
-                    let actual = self.shards;
+                    let actual = self.shards_read;
                     ensure!(actual == expected, "it has {actual} of {expected} shards");
-                    self.next = Some(frame);
+                    self.next_frame = Some(frame);
                     return Ok(None);
                 },
                 Frame::Manifest(_)
@@ -131,13 +131,13 @@ impl<R: Read> Archive<R> {
         mut finish: impl FnMut(T, bool) -> Result<()>,
     ) -> Result<()> {
         loop {
-            while let Some(Frame::Omitted(omission)) = &self.next {
+            while let Some(Frame::Omitted(omission)) = &self.next_frame {
                 if self.omitted_files.last() != Some(omission) {
                     self.omitted_files.push(omission.clone());
                 }
-                self.next = Some(self.frames.next()?);
+                self.next_frame = Some(self.frames.next()?);
             }
-            let Some(Frame::File(header)) = &self.next else {
+            let Some(Frame::File(header)) = &self.next_frame else {
                 break;
             };
 
@@ -151,16 +151,16 @@ impl<R: Read> Archive<R> {
                 FileHeader::Media(_) => self.media_files += u64::from(is_complete),
                 FileHeader::Firmware(_) => self.firmware_files += u64::from(is_complete),
                 FileHeader::Damaged { origin, path } => {
-                    self.damaged.push((*origin, path.clone()));
+                    self.damaged_files.push((*origin, path.clone()));
                 },
             }
-            self.next = Some(self.frames.next()?);
+            self.next_frame = Some(self.frames.next()?);
         }
 
         let end = Frame::End(End {
-            shards: self.shards,
+            shards: self.shards_read,
         });
-        ensure!(self.next == Some(end), "a frame is out of place");
+        ensure!(self.next_frame == Some(end), "a frame is out of place");
         ensure!(self.frames.is_at_end()?, "bytes follow the end");
         Ok(())
     }
@@ -193,7 +193,7 @@ impl<R: Read> Archive<R> {
                 self.omitted_shards
             ));
         }
-        for (origin, path) in &self.damaged {
+        for (origin, path) in &self.damaged_files {
             lines.push(format!(
                 "NOT INCLUDED: the damaged history file {path} of node {origin}"
             ));

@@ -33,9 +33,9 @@ impl HistoryStores {
     /// `source` identifies the history that the file comes from.
     fn locate(&mut self, source: &str, path: &str) -> io::Result<FilePath> {
         let mut path = FilePath::parse(path)?;
-        let next = self.numbers.len() as u64;
-        let number = self.numbers.entry((source.to_owned(), path.restored));
-        path.restored = Some(*number.or_insert(next));
+        let next_number = self.numbers.len() as u64;
+        let number = self.numbers.entry((source.to_owned(), path.restored_store));
+        path.restored_store = Some(*number.or_insert(next_number));
         Ok(path)
     }
 
@@ -84,7 +84,7 @@ fn create(path: PathBuf) -> io::Result<(File, PathBuf)> {
 pub(super) async fn restore(
     archive: &mut Archive,
     config: &Config,
-    referenced: &BTreeSet<FileId>,
+    referenced_media: &BTreeSet<FileId>,
 ) -> Result<String> {
     let folder = File::open(&config.node.data_dir)?;
     let mut history = HistoryStores {
@@ -99,7 +99,7 @@ pub(super) async fn restore(
                 (path.create(&history.root)?, path.resolve(&history.root))
             },
             FileHeader::Firmware(digest) => create(Files::new(&config.node.data_dir).path(digest))?,
-            FileHeader::Media(id) if referenced.contains(id) => {
+            FileHeader::Media(id) if referenced_media.contains(id) => {
                 create(config.events.media.path_of(*id))?
             },
             FileHeader::Media(_) | FileHeader::Damaged { .. } => return Ok(None),
@@ -114,7 +114,7 @@ pub(super) async fn restore(
     })?;
 
     let mut lines = vec![archive.describe_contents()];
-    let missing = referenced
+    let missing = referenced_media
         .iter()
         .filter(|id| !config.events.media.path_of(**id).exists());
     if let count @ 1.. = missing.count() {
@@ -135,7 +135,10 @@ pub(super) async fn restore(
         )?;
         lines.push(format!("History files from S3: {count}"));
     }
-    if !history.numbers.is_empty() || !referenced.is_empty() || archive.manifest.extras.firmware {
+    if !history.numbers.is_empty()
+        || !referenced_media.is_empty()
+        || archive.manifest.extras.firmware
+    {
         // Much faster than one sync for each file and directory.
         rustix::fs::syncfs(folder)?;
     }

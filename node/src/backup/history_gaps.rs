@@ -32,8 +32,8 @@ pub(super) async fn record(
     for gap in find(archive, shard, now) {
         let stored = KvStore::get_offline(ledger.as_ref(), &LocalData::key(gap.node))?;
         let is_applicable = reads_clickhouse && !archive.omitted_shards.contains(&shard.0);
-        let local = LocalData::parse(stored.as_deref()).filter(|_| is_applicable);
-        gaps.extend(outside_clickhouse(gap, local, backed_up_at));
+        let local_data = LocalData::parse(stored.as_deref()).filter(|_| is_applicable);
+        gaps.extend(outside_clickhouse(gap, local_data, backed_up_at));
     }
 
     let retention = history
@@ -65,19 +65,19 @@ pub(super) async fn record(
 /// spooled reports.
 fn outside_clickhouse(
     gap: RestoreGap,
-    local: Option<LocalData>,
+    local_data: Option<LocalData>,
     backed_up_at: Timestamp,
 ) -> Vec<RestoreGap> {
-    match local {
+    match local_data {
         None => vec![gap],
         // No backup contains a spool.
-        Some(local) if local.has_backlog => vec![RestoreGap {
-            from: gap.from.min(local.embedded_until),
+        Some(local_data) if local_data.has_backlog => vec![RestoreGap {
+            from: gap.from.min(local_data.embedded_until),
             ..gap
         }],
-        Some(local) => vec![
+        Some(local_data) => vec![
             RestoreGap {
-                to: gap.to.min(local.embedded_until),
+                to: gap.to.min(local_data.embedded_until),
                 ..gap
             },
             RestoreGap {
@@ -108,7 +108,10 @@ fn find(archive: &Archive, list_shard: ShardId, now: Timestamp) -> Vec<RestoreGa
             && !archive
                 .omitted_files
                 .contains(&Omission::Files(origin.node))
-            && archive.damaged.iter().all(|(node, _)| *node != origin.node);
+            && archive
+                .damaged_files
+                .iter()
+                .all(|(node, _)| *node != origin.node);
         RestoreGap {
             node: NodeId(origin.node),
             from: Timestamp::from_millis(if is_complete { manifest.created_at } else { 0 }),
@@ -168,7 +171,7 @@ mod tests {
         let file = Cursor::new([b"UMBB\x05".to_vec(), frame.encode()].concat());
         let mut archive: Archive = Archive::new(Box::new(file) as _, None).unwrap();
         archive.omitted_files.push(Omission::Files(3));
-        archive.damaged.push((4, String::new()));
+        archive.damaged_files.push((4, String::new()));
 
         let gaps = find(&archive, ShardId(0), Timestamp::from_millis(90));
         let ranges: Vec<_> = gaps

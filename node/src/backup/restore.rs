@@ -44,9 +44,9 @@ struct RestoreSummary {
     /// Whether the CA keys are usable.
     has_keys: bool,
     /// The actions that can repeat.
-    unfinished: Vec<String>,
+    unfinished_actions: Vec<String>,
     /// Lines about history, media and firmware files.
-    files: String,
+    file_report: String,
 }
 
 /// Restores the cluster and returns a summary for the user.
@@ -76,7 +76,7 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
             datadir::mark_drill(folder)?;
         }
         let store = OfflineStore::bootstrap(config).await?;
-        let summary = fill(&store, &mut archive, config, args, passphrase.as_ref()).await;
+        let summary = restore_into(&store, &mut archive, config, args, passphrase.as_ref()).await;
         store.close().await;
         summary
     };
@@ -171,33 +171,33 @@ fn summarize(
         "{} rows of {shards} are in {}. {versions}.{keys}{}\n\n{}\n\n{next_steps}",
         summary.rows,
         folder.display(),
-        summary.files,
-        warnings(created_at, &summary.unfinished, args.hold),
+        summary.file_report,
+        warnings(created_at, &summary.unfinished_actions, args.hold),
     )
 }
 
 /// Describes what the restore undoes and what it can repeat.
-fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> String {
+fn warnings(created_at: Timestamp, unfinished_actions: &[String], is_held: bool) -> String {
     let revocations = format!(
         "The backup knows no change from {} until now. Certificates that were revoked, tokens that were \
          deleted and users that were disabled in that time work again: withdraw them again.",
         created_at.rfc3339()
     );
 
-    let actions = if unfinished.is_empty() {
+    let actions = if unfinished_actions.is_empty() {
         "The backup has no unfinished rollout, job or command.".to_owned()
     } else {
         format!(
             "These rollouts, jobs and commands were unfinished. Devices that completed them after the \
              backup can get them again:\n  {}",
-            unfinished.join("\n  ")
+            unfinished_actions.join("\n  ")
         )
     };
 
     let hint = if is_held {
         "\nActions from the backup are on hold. Abort or cancel those that must not repeat, then run \
          `umbel ctl resource delete setting hold`."
-    } else if unfinished.is_empty() {
+    } else if unfinished_actions.is_empty() {
         ""
     } else {
         "\nThey continue when the node starts. To review them first, empty the folder and restore again with --hold."
@@ -205,7 +205,7 @@ fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> Stri
     format!("{revocations}\n\n{actions}{hint}")
 }
 
-async fn fill(
+async fn restore_into(
     store: &OfflineStore,
     archive: &mut Archive,
     config: &Config,
@@ -221,11 +221,11 @@ async fn fill(
         Ok((shard, file))
     };
     let media_node = archive.manifest.extras.media.then(|| store.node());
-    let mut referenced = BTreeSet::new();
+    let mut referenced_media = BTreeSet::new();
     while let Some((shard, file)) = archive.next_shard(spool)? {
-        let (rows, media) = load(file, shard, &ledger, args.hold, media_node).await?;
+        let (rows, media) = load_shard(file, shard, &ledger, args.hold, media_node).await?;
         summary.rows += rows;
-        referenced.extend(media);
+        referenced_media.extend(media);
     }
 
     ensure!(
@@ -241,7 +241,7 @@ async fn fill(
         restore_encryption_key(ledger.as_ref(), &passphrase.unlock(wrapped)?).await?;
         summary.has_keys = true;
     }
-    summary.files = files::restore(archive, config, &referenced).await?;
+    summary.file_report = files::restore(archive, config, &referenced_media).await?;
 
     let created_at = Timestamp::from_millis(archive.manifest.created_at);
     let now = SystemClock::start().wall();
@@ -257,12 +257,12 @@ async fn fill(
     if let Some(history) = &config.history {
         let has_clickhouse = config.clickhouse.is_some();
         let end = now.max(created_at);
-        summary.files +=
+        summary.file_report +=
             &history_gaps::record(&ledger, archive, &history.store, has_clickhouse, end).await?;
     }
 
-    summary.files += &check_firmware(&catalog, &config.node.data_dir).await?;
-    summary.unfinished = unfinished::list(&ledger, &catalog)?;
+    summary.file_report += &check_firmware(&catalog, &config.node.data_dir).await?;
+    summary.unfinished_actions = unfinished::list(&ledger, &catalog)?;
     if args.hold {
         unfinished::hold(&catalog).await?;
     }
@@ -311,7 +311,7 @@ fn tempfile_in(folder: &Path) -> io::Result<File> {
 
 /// Checks a whole snapshot, then proposes its rows. Returns their number, and the media files that
 /// its events now expect on `media_node`.
-async fn load(
+async fn load_shard(
     mut spool: File,
     shard: ShardId,
     ledger: &Arc<dyn Ledger>,

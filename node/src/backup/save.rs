@@ -22,16 +22,16 @@ use crate::cli::BackupArgs;
 /// Returns a summary for the user.
 pub(super) async fn to_file(args: &BackupArgs, out: &Path) -> Result<String> {
     ensure!(!out.exists(), "{} exists already", out.display());
-    let draft = out.with_added_extension("draft");
-    let draft_name = || draft.display().to_string();
+    let temp_path = out.with_added_extension("draft");
+    let temp_name = || temp_path.display().to_string();
     // The file holds all device data, so only its owner may read it.
     let file = File::options()
         .write(true)
         .create(true)
         .truncate(false)
         .mode(0o600)
-        .open(&draft)
-        .with_context(draft_name)?;
+        .open(&temp_path)
+        .with_context(temp_name)?;
 
     // Other errors are ignored, because some network shares have no locks.
     let is_in_use = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
@@ -40,17 +40,17 @@ pub(super) async fn to_file(args: &BackupArgs, out: &Path) -> Result<String> {
         "another backup is writing {}: wait for it, or choose another name",
         out.display()
     );
-    file.set_len(0).with_context(draft_name)?;
+    file.set_len(0).with_context(temp_name)?;
 
-    let result = download(args, file.try_clone()?, draft_name())
+    let result = download(args, file.try_clone()?, temp_name())
         .await
         .and_then(|summary| {
-            file.sync_all().with_context(draft_name)?;
-            fs::rename(&draft, out).with_context(|| out.display().to_string())?;
+            file.sync_all().with_context(temp_name)?;
+            fs::rename(&temp_path, out).with_context(|| out.display().to_string())?;
             Ok(format!("{}: {summary}", out.display()))
         });
     if result.is_err() {
-        drop(fs::remove_file(&draft));
+        drop(fs::remove_file(&temp_path));
     }
     result
 }

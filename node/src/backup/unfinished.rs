@@ -62,7 +62,7 @@ pub(super) async fn hold(catalog: &CatalogStore) -> Result<()> {
         name: name.clone(),
         verb,
         conditions: Conditions::default(),
-        by: "$restore".to_owned(),
+        caller: "$restore".to_owned(),
     };
 
     // A hold in the backup does not cover the actions that were created after it.

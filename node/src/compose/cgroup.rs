@@ -15,28 +15,28 @@ const UNLIMITED: u64 = 1 << 62;
 /// The file names of a cgroup version.
 struct Version {
     mount: &'static str,
-    limit: &'static str,
-    usage: &'static str,
+    limit_file: &'static str,
+    usage_file: &'static str,
     /// The lines of `memory.stat` that count caches, which the kernel frees before it kills.
-    reclaimable: &'static [&'static str],
+    reclaimable_stats: &'static [&'static str],
     /// A file with more usage to ignore.
-    ignored: Option<&'static str>,
+    ignored_file: Option<&'static str>,
 }
 
 const V1: Version = Version {
     mount: "memory",
-    limit: "memory.limit_in_bytes",
-    usage: "memory.usage_in_bytes",
-    reclaimable: &["total_active_file ", "total_inactive_file "],
+    limit_file: "memory.limit_in_bytes",
+    usage_file: "memory.usage_in_bytes",
+    reclaimable_stats: &["total_active_file ", "total_inactive_file "],
     // Version 1 does not show which part of the kernel's memory is a cache.
-    ignored: Some("memory.kmem.usage_in_bytes"),
+    ignored_file: Some("memory.kmem.usage_in_bytes"),
 };
 const V2: Version = Version {
     mount: "",
-    limit: "memory.max",
-    usage: "memory.current",
-    reclaimable: &["active_file ", "inactive_file ", "slab_reclaimable "],
-    ignored: None,
+    limit_file: "memory.max",
+    usage_file: "memory.current",
+    reclaimable_stats: &["active_file ", "inactive_file ", "slab_reclaimable "],
+    ignored_file: None,
 };
 
 pub(super) struct Cgroup {
@@ -51,21 +51,21 @@ impl Cgroup {
     }
 
     fn find(root: &Path, memberships: &str) -> Option<Self> {
-        let after = |marker: &str| {
+        let path_after = |marker: &str| {
             memberships
                 .lines()
                 .find_map(|line| Some(line.split_once(marker)?.1))
         };
-        let (path, version) = match after(":memory:/") {
+        let (path, version) = match path_after(":memory:/") {
             Some(path) => (path, &V1),
-            None => (after("0::/")?, &V2),
+            None => (path_after("0::/")?, &V2),
         };
 
         // A container can see the host's path, although its own group is mounted as the root.
         let mut folders = Path::new(path)
             .ancestors()
             .map(|path| root.join(version.mount).join(path));
-        let folder = folders.find(|folder| folder.join(version.limit).exists())?;
+        let folder = folders.find(|folder| folder.join(version.limit_file).exists())?;
         Some(Self { folder, version })
     }
 
@@ -81,28 +81,28 @@ impl Cgroup {
     /// includes socket buffers.
     pub(super) fn usage(&self) -> Option<MemoryUsage> {
         let limit = self.limit_of(&self.folder)?;
-        let total = number(&self.folder, self.version.usage)?;
+        let total = read_number(&self.folder, self.version.usage_file)?;
         let stat = fs::read_to_string(self.folder.join("memory.stat")).ok()?;
 
         let caches = self
             .version
-            .reclaimable
+            .reclaimable_stats
             .iter()
             .filter_map(|name| parse_field::<u64>(&stat, name));
         let ignored = self
             .version
-            .ignored
-            .and_then(|file| number(&self.folder, file));
+            .ignored_file
+            .and_then(|file| read_number(&self.folder, file));
         let used = total.saturating_sub(caches.chain(ignored).sum());
         Some(MemoryUsage { used, limit })
     }
 
     fn limit_of(&self, folder: &Path) -> Option<u64> {
-        number(folder, self.version.limit).filter(|limit| *limit < UNLIMITED)
+        read_number(folder, self.version.limit_file).filter(|limit| *limit < UNLIMITED)
     }
 }
 
-fn number(folder: &Path, file: &str) -> Option<u64> {
+fn read_number(folder: &Path, file: &str) -> Option<u64> {
     parse_field(&fs::read_to_string(folder.join(file)).ok()?, "")
 }
 

@@ -56,7 +56,7 @@ struct ClusterComponents {
     transport: Arc<TcpTransport>,
     gossip: Arc<Gossip>,
     meta: Arc<Meta>,
-    clocks: Arc<ClockOffsets>,
+    clock_offsets: Arc<ClockOffsets>,
     membership_sync: JoinHandle<()>,
     drainer: Option<JoinHandle<()>>,
 }
@@ -70,12 +70,12 @@ impl Cluster {
         let ledger = Arc::clone(&disk.shards) as Arc<dyn Ledger>;
         let boot = disk.shards.boot();
         let now = clock.wall();
-        let wall = Arc::clone(clock);
-        let wall: umbel_cluster::meta::Clock = Arc::new(move || wall.wall());
+        let wall_clock = Arc::clone(clock);
+        let wall_clock: umbel_cluster::meta::Clock = Arc::new(move || wall_clock.wall());
         let groups = || Arc::new(ShardGroups(Arc::clone(&disk.shards)));
-        let fatal = || Arc::new(|reason: String| exit_fatally(&reason));
-        let catalog = CatalogStore::standalone(groups(), Arc::clone(&wall), fatal())?;
-        let revocations = RevocationStore::standalone(groups(), wall, fatal())?;
+        let on_fatal = || Arc::new(|reason: String| exit_fatally(&reason));
+        let catalog = CatalogStore::standalone(groups(), Arc::clone(&wall_clock), on_fatal())?;
+        let revocations = RevocationStore::standalone(groups(), wall_clock, on_fatal())?;
 
         Ok(Self {
             nodes: Arc::new(OneNode::with_boot(identity.node, boot, ledger)),
@@ -102,7 +102,7 @@ impl Cluster {
         let Member {
             nodes,
             meta,
-            clocks,
+            clocks: clock_offsets,
         } = Member::start(
             &disk.shards,
             &transport,
@@ -155,7 +155,7 @@ impl Cluster {
                 transport: link.transport,
                 gossip,
                 meta,
-                clocks,
+                clock_offsets,
                 membership_sync: membership_sync.start(),
                 drainer: None,
             }),
@@ -177,18 +177,18 @@ impl Cluster {
             nodes: Arc::clone(&self.nodes),
             control_plane: Arc::clone(&self.control_plane),
             shards,
-            clocks: self.clocks(),
+            clock_offsets: self.clocks(),
             is_standalone: self.is_standalone(),
         }
     }
 
     fn clocks(&self) -> Option<Arc<ClockOffsets>> {
         let components = self.components.as_ref()?;
-        Some(Arc::clone(&components.clocks))
+        Some(Arc::clone(&components.clock_offsets))
     }
 
     /// Creates the operator service and serves it to peers.
-    pub(super) fn operations(
+    pub(super) fn start_service(
         &self,
         config: &Config,
         disk: &Disk,
@@ -246,7 +246,7 @@ impl Cluster {
 
     /// Waits until the cluster map or a rejecting peer reports that this node was removed, and
     /// returns which of them did. Removal is permanent.
-    pub(super) async fn removed(&self) -> String {
+    pub(super) async fn wait_for_removal(&self) -> String {
         let Some(components) = &self.components else {
             return std::future::pending().await;
         };

@@ -6,7 +6,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use umbel_actors::tasks::{Next, Task, TaskHandle, TaskResult};
 use umbel_cluster::{
     Config as ClusterConfig, Identity, RecoveryReport, Shards, StartError as ShardsError,
-    begin_boot, find_map, force_sole_voter,
+    begin_boot, check_map_replica, force_sole_voter,
     link::Transport,
     meta::{CatalogStore, ClusterIdentity, RowError, ShardGroups},
     missing_shards,
@@ -138,7 +138,7 @@ impl Disk {
     /// that it can own without peers.
     pub(super) async fn start(
         config: &Config,
-        local: LocalIdentity,
+        local_identity: LocalIdentity,
         stores: Stores,
         transport: Option<Arc<dyn Transport>>,
     ) -> Result<Self, StartError> {
@@ -150,7 +150,7 @@ impl Disk {
             data_dir,
         } = stores;
 
-        let mut settings = shards_config(config, &local, boot);
+        let mut settings = shards_config(config, &local_identity, boot);
         settings.proposer_runtime = Some(main_runtime);
         let is_standalone = transport.is_none();
         let shards = Shards::start(
@@ -161,14 +161,14 @@ impl Disk {
             Arc::new(|reason: String| exit_fatally(&reason)),
         )
         .await
-        .map_err(|error| explain_identity_mismatch(&local, error))?;
+        .map_err(|error| explain_identity_mismatch(&local_identity, error))?;
 
         let identity = Identity {
-            node: local.node,
-            shards: local.shards,
+            node: local_identity.node,
+            shards: local_identity.shards,
         };
         datadir::record_identity(&config.node.data_dir, identity);
-        if is_standalone || local.is_founder {
+        if is_standalone || local_identity.is_founder {
             // Even a standalone node has a meta group, which holds the catalog.
             shards.bootstrap().await?;
             shards.settled().await;
@@ -293,14 +293,14 @@ impl OfflineStore {
         let identity = LocalIdentity::new(config, Some(old_identity));
         let stores = Stores::open(config, identity.shards, DiskFullPolicy::Fail).await?;
         let log = Arc::clone(&stores.log) as Arc<dyn GroupLog>;
-        find_map(&log, stores.state.as_ref(), identity.node).map_err(|error| {
+        check_map_replica(&log, stores.state.as_ref(), identity.node).map_err(|error| {
             let hint = "nothing was changed: recover another node, or restore a backup";
             StartError::Member(format!("{error}; {hint}"))
         })?;
 
         // A partial recovery must never be started, even if this process crashes.
         let folder = &config.node.data_dir;
-        datadir::begin_recovery(folder).map_err(datadir::at(folder))?;
+        datadir::begin_recovery(folder).map_err(datadir::file_error(folder))?;
         let report =
             force_sole_voter(&log, stores.state.as_ref(), identity.node, identity.shards).await?;
         let disk = Disk::start(config, identity, stores, None).await?;
@@ -327,8 +327,8 @@ impl OfflineStore {
     /// Opens the catalog. Its changes get the time `now`.
     pub(crate) fn catalog(&self, now: Timestamp) -> Result<CatalogStore, RowError> {
         let groups = Arc::new(ShardGroups(Arc::clone(&self.0.shards)));
-        let fatal = Arc::new(|reason: String| exit_fatally(&reason));
-        CatalogStore::standalone(groups, Arc::new(move || now), fatal)
+        let on_fatal = Arc::new(|reason: String| exit_fatally(&reason));
+        CatalogStore::standalone(groups, Arc::new(move || now), on_fatal)
     }
 
     /// Flushes acknowledged writes and stops.

@@ -170,11 +170,11 @@ fn connection_limits(
         .listeners
         .iter()
         .any(|listener| listener.kind == ListenerKind::Alpn);
-    let servers = 2
+    let server_count = 2
         + u64::from(config.api.is_some())
         + u64::from(config.cameras.is_some())
         + u64::from(has_shared_port);
-    let connections = open_files::raise_limit(configured, servers);
+    let connections = open_files::raise_limit(configured, server_count);
     services
         .mqtt_connections_max
         .get_or_init(|| connections.mqtt);
@@ -262,7 +262,7 @@ fn start_monitoring(
 fn start_secure_api(
     config: &Config,
     backends: &Backends,
-    listeners: &mut TlsListeners,
+    tls_listeners: &mut TlsListeners,
     limits: &umbel_http::Limits,
 ) -> Result<Option<Server>, StartError> {
     let Some(api) = &config.api else {
@@ -277,7 +277,7 @@ fn start_secure_api(
         backends.stopping.clone(),
     );
 
-    let tls = listeners.api(&backends.services.identity)?;
+    let tls = tls_listeners.api(&backends.services.identity)?;
     let limits = &umbel_http::Limits {
         tls_record_max: api.tls_record_max,
         ..limits.clone()
@@ -296,7 +296,7 @@ struct AwsServers {
 fn start_aws(
     config: &Config,
     backends: &Backends,
-    listeners: &mut TlsListeners,
+    tls_listeners: &mut TlsListeners,
     limits: &umbel_http::Limits,
     connections: mpsc::Receiver<SharedConnection>,
 ) -> Result<AwsServers, StartError> {
@@ -319,7 +319,7 @@ fn start_aws(
         .map(|listener| Server::start_shared(connections, listener.bind, router.clone(), limits));
 
     if let Some(aws) = &config.aws {
-        let tls = listeners.aws(backends.services.identity.accepts_registered())?;
+        let tls = tls_listeners.aws(backends.services.identity.accepts_registered())?;
         servers.own_port = Some(serve(
             aws.bind,
             router,
@@ -362,7 +362,7 @@ fn start_mqtt(
     config: &Config,
     context: &Arc<ServerContext<BrokerAdmission>>,
     tls: &mut TlsListeners,
-    https: &mpsc::Sender<SharedConnection>,
+    https_sender: &mpsc::Sender<SharedConnection>,
 ) -> Result<Listeners<BrokerAdmission>, StartError> {
     let hook_context = Arc::clone(context);
     let runtime = tokio::runtime::Handle::current();
@@ -374,7 +374,7 @@ fn start_mqtt(
     let is_gateway = config.cluster.roles.contains(&NodeRole::Gateway);
     let listeners = config.listeners.iter().filter(|_| is_gateway);
     let listeners = listeners
-        .map(|listener| listener_config(listener, tls, https))
+        .map(|listener| listener_config(listener, tls, https_sender))
         .collect::<Result<_, _>>()?;
     Ok(listener::start(listeners, context)?)
 }
@@ -424,10 +424,10 @@ pub(super) fn serve(
 
 fn listener_config(
     listener: &config::Listener,
-    listeners: &mut TlsListeners,
-    https: &mpsc::Sender<SharedConnection>,
+    tls_listeners: &mut TlsListeners,
+    https_sender: &mpsc::Sender<SharedConnection>,
 ) -> Result<ListenerConfig, StartError> {
-    let mut tls_for = |protocol| listeners.mqtt(listener.identity, protocol);
+    let mut tls_for = |protocol| tls_listeners.mqtt(listener.identity, protocol);
     let is_open = matches!(
         listener.identity,
         config::Identity::Anonymous | config::Identity::ClientId
@@ -440,7 +440,7 @@ fn listener_config(
         ListenerKind::Tls => TransportConfig::Tls(tls_for(ApplicationProtocol::Mqtt)?),
         ListenerKind::Alpn => {
             let with_certificate = tls_for(ApplicationProtocol::SharedWithCertificate)?;
-            let without_certificate = listeners.mqtt(
+            let without_certificate = tls_listeners.mqtt(
                 config::Identity::Authorizer,
                 ApplicationProtocol::SharedWithoutCertificate,
             )?;
@@ -453,7 +453,7 @@ fn listener_config(
             TransportConfig::Shared(
                 without_certificate.shared_with(with_certificate),
                 origins,
-                https.clone(),
+                https_sender.clone(),
             )
         },
         ListenerKind::Wss => {

@@ -78,7 +78,7 @@ impl Engine {
         );
         let (media, media_tasks) = media.map_err(StartError::Media)?;
 
-        let cache = || cluster.freshness.cache(Source::Catalog);
+        let cache = || cluster.freshness.register_cache(Source::Catalog);
         let streams = streams::follow(&cluster.catalog, &router, cache());
         let kv = router.weak_kv();
         let sinks = SinkRunner::start(

@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A node's readiness and metrics.
 pub(super) struct Health {
     readiness: Readiness,
-    pub(super) replicas: ReplicaCheck,
+    pub(super) replica_check: ReplicaCheck,
     log: Arc<Log>,
     state: Arc<StateStore>,
     shards: Arc<Shards>,
@@ -63,7 +63,7 @@ impl Health {
         let exposed = http.filter(|http| http.open_to_network && !http.bind.ip().is_loopback());
         Arc::new(Self {
             readiness,
-            replicas: ReplicaCheck::default(),
+            replica_check: ReplicaCheck::default(),
             log: Arc::clone(&disk.log),
             state: Arc::clone(&disk.state),
             shards: Arc::clone(&disk.shards),
@@ -105,12 +105,12 @@ impl Health {
     }
 
     pub(super) fn probes(self: &Arc<Self>) -> HealthProbes {
-        let checks = Arc::clone(self);
-        let metrics = Arc::clone(self);
+        let health_for_checks = Arc::clone(self);
+        let health_for_metrics = Arc::clone(self);
         let shedder = self.broker.shedder().clone();
         let control_plane = Arc::clone(&self.readiness.control_plane);
         HealthProbes {
-            checks: Box::new(move || checks.checks()),
+            checks: Box::new(move || health_for_checks.checks()),
             warnings: Box::new(move || {
                 let mut messages = warnings::certificate_warnings(SystemClock::start().wall());
                 messages.extend(overload::warning(&shedder));
@@ -118,7 +118,7 @@ impl Health {
                 messages.extend(super::readiness::cut_link_warning(&control_plane.links()));
                 messages
             }),
-            metrics: Box::new(move || metrics.render()),
+            metrics: Box::new(move || health_for_metrics.render()),
         }
     }
 
@@ -161,7 +161,7 @@ impl Health {
 
         let mut checks = self.readiness.checks();
         if !self.readiness.is_standalone {
-            checks.extend([self.replicas.check(), self.check_routes()]);
+            checks.extend([self.replica_check.check(), self.check_routes()]);
         }
         if !self.is_listening.load(Ordering::Acquire) {
             checks.push(Check {
@@ -223,7 +223,7 @@ impl Health {
     pub(super) fn render(&self) -> String {
         self.broker.record_metrics();
         self.broker.shedder().record_metrics();
-        self.readiness.record();
+        self.readiness.record_metrics();
         process::record();
         self.metrics.render()
     }

@@ -21,7 +21,7 @@ const FILE: &str = "election-timeout";
 /// Waits for the leases of the previous run, and records `timeout`. Must precede the cluster link.
 pub(super) async fn wait(data_dir: &Path, timeout: Duration) -> Result<(), DataError> {
     let path = data_dir.join(FILE);
-    let previous = read(&path).map_err(datadir::at(&path))?;
+    let previous = read(&path).map_err(datadir::file_error(&path))?;
     if previous == timeout {
         return Ok(());
     }
@@ -32,7 +32,7 @@ pub(super) async fn wait(data_dir: &Path, timeout: Duration) -> Result<(), DataE
         );
         tokio::time::sleep(wait).await;
     }
-    write(data_dir, timeout).map_err(datadir::at(&path))
+    write(data_dir, timeout).map_err(datadir::file_error(&path))
 }
 
 fn read(path: &Path) -> io::Result<Duration> {

@@ -125,14 +125,16 @@ fn gossip_keys(identity: &ClusterIdentity) -> Result<Keys, StartError> {
         let secret = secret.expose().try_into().ok()?;
         Some(Key { id: *id, secret })
     });
-    let mut ring: Vec<Key> = keys.collect();
-    let active_index = ring.iter().position(|key| key.id == identity.active_key_id);
-    if ring.is_empty() {
+    let mut key_ring: Vec<Key> = keys.collect();
+    let active_index = key_ring
+        .iter()
+        .position(|key| key.id == identity.active_key_id);
+    if key_ring.is_empty() {
         let reason = "the identity of this node has no gossip key".to_owned();
         return Err(StartError::Member(reason));
     }
-    let current = ring.swap_remove(active_index.unwrap_or(0));
-    Ok(Keys::new(current, ring))
+    let current = key_ring.swap_remove(active_index.unwrap_or(0));
+    Ok(Keys::new(current, key_ring))
 }
 
 fn credentials(identity: &ClusterIdentity) -> Result<Credentials, StartError> {
@@ -154,8 +156,8 @@ fn gossip_identity(identity: &ClusterIdentity, profile: &Profile, boot: Boot) ->
         node: identity.node,
         boot,
         renewals: 0,
-        link: profile.addresses.link,
-        gossip: profile.addresses.gossip,
+        link_address: profile.addresses.link,
+        gossip_address: profile.addresses.gossip,
         roles: role_bits(profile.roles),
         zone: profile.zone.clone(),
         version: parse_version(&profile.version),
@@ -227,19 +229,19 @@ impl MembershipSync {
             let peers = unreachable.borrow_and_update().clone();
             self.gossip.set_unreachable(peers).await;
             self.meta
-                .suspect_links(suspects.borrow_and_update().clone());
+                .set_suspect_links(suspects.borrow_and_update().clone());
 
             let current_map = Arc::clone(&map.borrow_and_update());
             let gossip_members = members.borrow_and_update().clone();
             self.apply_map(&current_map, &gossip_members).await;
-            let next_key = current_map.next_key_in(self.clock.shared());
+            let next_key_delay = current_map.next_key_in(self.clock.shared());
             tokio::select! {
                 changed = map.changed() => if changed.is_err() { return },
                 changed = members.changed() => if changed.is_err() { return },
                 Ok(()) = unreachable.changed() => {},
                 Ok(()) = suspects.changed() => {},
                 Ok(()) = self.address.changed() => self.on_address_changed().await,
-                () = sleep(next_key.unwrap_or_default()), if next_key.is_some() => {},
+                () = sleep(next_key_delay.unwrap_or_default()), if next_key_delay.is_some() => {},
                 () = sleep(RENEWAL_CHECK_INTERVAL) => {},
             }
         }
@@ -252,17 +254,19 @@ impl MembershipSync {
         addresses.link = address;
         addresses.gossip.set_ip(address.ip());
         self.meta.set_addresses(addresses.clone());
-        let link = addresses.link;
-        let gossip = addresses.gossip;
-        self.gossip.set_addresses(link, gossip).await;
+        let cluster_address = addresses.link;
+        let gossip_address = addresses.gossip;
+        self.gossip
+            .set_addresses(cluster_address, gossip_address)
+            .await;
     }
 
     async fn apply_map(&mut self, map: &ClusterMap, gossip_members: &[Member]) {
-        let oldest = map.oldest_release();
-        self.transport.set_oldest_release(oldest);
+        let oldest_release = map.oldest_release();
+        self.transport.set_oldest_release(oldest_release);
         let address = self.profile.addresses.link;
         self.transport
-            .set_address((oldest >= Release::V0_2).then_some(address));
+            .set_address((oldest_release >= Release::V0_2).then_some(address));
 
         let address_book = build_address_book(&self.identity, map, gossip_members);
         self.transport.set_address_book(&address_book);
@@ -276,7 +280,9 @@ impl MembershipSync {
             .collect();
         self.gossip.set_contacts(contacts).await;
 
-        if includes_join(map, &self.identity) && self.identity.renew(map, self.clock.shared()) {
+        if includes_join(map, &self.identity)
+            && self.identity.update_from_map(map, self.clock.shared())
+        {
             self.on_identity_changed().await;
         }
         if let Err(error) = self.renew_certificate(map).await {
@@ -285,7 +291,7 @@ impl MembershipSync {
                 why = reason,
                 "cannot renew this node's cluster certificate yet"
             );
-            warnings::not_renewed("this node's certificate in the cluster", Some(reason));
+            warnings::set_renewal_error("this node's certificate in the cluster", Some(reason));
         }
     }
 
@@ -314,8 +320,8 @@ impl MembershipSync {
         self.identity = next;
 
         let certificate = CertificateDer::from(self.identity.certificate.as_slice());
-        warnings::renewed("link", &certificate);
-        warnings::not_renewed("this node's certificate in the cluster", None);
+        warnings::record_renewal("link", &certificate);
+        warnings::set_renewal_error("this node's certificate in the cluster", None);
         tracing::info!("this node's cluster certificate was renewed");
         Ok(())
     }
@@ -396,7 +402,10 @@ fn build_address_book(
         // later may lead the meta group, and this node cannot catch up without a link to it.
         let has_joined_later = map.nodes.keys().next_back() < Some(&member.node);
         if !has_joined || has_joined_later || map.nodes.contains_key(&member.node) {
-            addresses.entry(member.node).or_default().push(member.link);
+            addresses
+                .entry(member.node)
+                .or_default()
+                .push(member.link_address);
         }
     }
 
@@ -477,8 +486,8 @@ mod tests {
         let members = [1, 3].map(|id| Member {
             node: NodeId(id),
             boot: Boot(1),
-            link: address,
-            gossip: address,
+            link_address: address,
+            gossip_address: address,
             roles: 0,
             zone: String::new(),
             version: [0; 3],

@@ -131,7 +131,7 @@ impl Node {
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &engine.broker, metrics, config.http);
 
-        let cluster_service = cluster.operations(config, &disk, &engine, &clock, &access);
+        let cluster_service = cluster.start_service(config, &disk, &engine, &clock, &access);
         start_statistics(config, &health, &cluster_service);
         let dependencies = Dependencies {
             cluster: cluster_service,
@@ -181,7 +181,7 @@ impl Node {
         tasks.push(Arc::clone(&services.sites).start(listeners.endpoints().api));
         tasks.push(health.log_slow_start());
         let data_dir = &config.node.data_dir;
-        tasks.push(health.replicas.start(&services.cluster, data_dir));
+        tasks.push(health.replica_check.start(&services.cluster, data_dir));
 
         log_ready(cluster.nodes.me(), disk.shards.shards(), started_at);
         Ok(Self {
@@ -208,7 +208,7 @@ impl Node {
 
     /// Waits until the cluster has removed this node, and returns the source of that information.
     pub async fn removed(&self) -> String {
-        self.cluster.removed().await
+        self.cluster.wait_for_removal().await
     }
 
     pub fn id(&self) -> u64 {
@@ -303,7 +303,7 @@ fn start_tasks(
             tls_listeners.clone(),
         ),
         renewal::start(signers, tls_listeners.clone(), cluster.catalog.watch()),
-        revocations::follow(
+        revocations::spawn_enforcer(
             access,
             &cluster.revocations,
             &cluster.freshness,
@@ -317,7 +317,7 @@ fn start_tasks(
         &services.certificates,
     ));
     tasks.extend(umbel_services::identity::start_rechecks(&services.cluster));
-    tasks.extend(configurations::follow(
+    tasks.extend(configurations::spawn_tasks(
         &cluster.catalog,
         engine.router.local(),
     ));
@@ -345,11 +345,11 @@ fn start_message_tasks(services: &Arc<Services>, cluster: &Cluster) -> [TaskHand
     let tasks = [
         telegram::start(Arc::clone(services)),
         umbel_services::authorizers::start(services),
-        umbel_services::rules::follow(
+        umbel_services::rules::spawn_reload(
             services,
             cluster
                 .freshness
-                .cache(umbel_cluster::meta::Source::Catalog),
+                .register_cache(umbel_cluster::meta::Source::Catalog),
         ),
     ];
     umbel_services::changes::attach_consumers(services, Arc::clone(&cluster.freshness));
@@ -394,11 +394,15 @@ async fn open_disk_and_join(
     Box::pin(bootstrap::ensure_identity(config, clock.as_ref(), metrics)).await?;
 
     let identity = membership::identity(config).map_err(StartError::Member)?;
-    let local = LocalIdentity::new(config, identity.as_ref());
-    let stores = Stores::open(config, local.shards, DiskFullPolicy::Wait(metrics)).await?;
+    let local_identity = LocalIdentity::new(config, identity.as_ref());
+    let stores = Stores::open(config, local_identity.shards, DiskFullPolicy::Wait(metrics)).await?;
     let Some(identity) = identity else {
-        let disk = Disk::start(config, local, stores, None).await?;
-        let cluster = Cluster::standalone(local, &disk, &(Arc::clone(clock) as Arc<dyn Clock>))?;
+        let disk = Disk::start(config, local_identity, stores, None).await?;
+        let cluster = Cluster::standalone(
+            local_identity,
+            &disk,
+            &(Arc::clone(clock) as Arc<dyn Clock>),
+        )?;
         return Ok((disk, cluster, None));
     };
 
@@ -417,7 +421,7 @@ async fn open_disk_and_join(
     let disk = raft_runtime
         .run(Box::pin(Disk::start(
             config,
-            local,
+            local_identity,
             stores,
             Some(transport),
         )))

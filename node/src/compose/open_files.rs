@@ -23,7 +23,7 @@ pub(super) struct ConnectionLimits {
 
 /// Raises `RLIMIT_NOFILE` to the hard limit. Returns `configured`, reduced to fit that limit with
 /// `servers` HTTP servers.
-pub(super) fn raise_limit(configured: ConnectionLimits, servers: u64) -> ConnectionLimits {
+pub(super) fn raise_limit(configured: ConnectionLimits, server_count: u64) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -37,7 +37,7 @@ pub(super) fn raise_limit(configured: ConnectionLimits, servers: u64) -> Connect
         },
     };
 
-    let allowed = allocate_descriptors(files.unwrap_or(u64::MAX), configured, servers);
+    let allowed = allocate_descriptors(files.unwrap_or(u64::MAX), configured, server_count);
     if allowed.mqtt < configured.mqtt {
         tracing::warn!(
             files,
@@ -59,13 +59,17 @@ pub(crate) fn mqtt_descriptors() -> usize {
     allocate_descriptors(files, requested, HTTP_SERVERS_MAX).mqtt
 }
 
-fn allocate_descriptors(files: u64, requested: ConnectionLimits, servers: u64) -> ConnectionLimits {
+fn allocate_descriptors(
+    file_limit: u64,
+    requested: ConnectionLimits,
+    server_count: u64,
+) -> ConnectionLimits {
     let capped =
         |limit: u64, requested: usize| usize::try_from(limit).unwrap_or(usize::MAX).min(requested);
     // Reserve at most half of a very low limit.
-    let available = files.saturating_sub(RESERVED_FILES.min(files / 2));
+    let available = file_limit.saturating_sub(RESERVED_FILES.min(file_limit / 2));
     let http = capped((available / HTTP_SHARE).max(1), requested.http);
-    let remaining = available.saturating_sub(servers * http as u64);
+    let remaining = available.saturating_sub(server_count * http as u64);
     ConnectionLimits {
         mqtt: capped(remaining.max(1), requested.mqtt),
         http,

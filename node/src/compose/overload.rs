@@ -68,12 +68,12 @@ pub(super) fn start(config: MemoryConfig, broker: &Arc<Broker>) -> [TaskHandle; 
 
 /// Describes what the node sheds now, if anything.
 pub(super) fn warning(shedder: &LoadShedder) -> Option<String> {
-    let shed = Load::ALL
+    let shed_loads = Load::ALL
         .into_iter()
         .filter(|load| shedder.is_shedding(*load));
-    let shed = shed.map(Load::label).collect::<Vec<_>>().join(", ");
-    (!shed.is_empty()).then(|| {
-        format!("this node is near its memory limit and sheds {shed}: add memory or nodes")
+    let shed_loads = shed_loads.map(Load::label).collect::<Vec<_>>().join(", ");
+    (!shed_loads.is_empty()).then(|| {
+        format!("this node is near its memory limit and sheds {shed_loads}: add memory or nodes")
     })
 }
 

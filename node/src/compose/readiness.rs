@@ -57,7 +57,7 @@ pub(super) struct Readiness {
     pub(super) control_plane: Arc<dyn ControlPlane>,
     pub(super) shards: u16,
     /// `None` on a standalone node.
-    pub(super) clocks: Option<Arc<ClockOffsets>>,
+    pub(super) clock_offsets: Option<Arc<ClockOffsets>>,
     /// Whether the node is standalone.
     pub(super) is_standalone: bool,
 }
@@ -121,18 +121,19 @@ impl Readiness {
             .chain([self.nodes.me()])
             .collect();
 
-        let without_quorum = map.shards.iter().filter(|(shard, row)| {
-            let voters_up = row
+        let without_quorum = map.shards.iter().filter(|(shard, assignment)| {
+            let voters_up = assignment
                 .replicas
                 .iter()
                 .filter(|node| running.contains(node))
                 .count();
             **shard != ShardId::META
-                && (voters_up * 2 <= row.replicas.len() || map.repairs.pending(**shard).is_some())
+                && (voters_up * 2 <= assignment.replicas.len()
+                    || map.repairs.pending(**shard).is_some())
                 && !self
                     .nodes
                     .owner(**shard)
-                    .is_some_and(|owner| self.reaches(owner.node))
+                    .is_some_and(|owner| self.is_reachable(owner.node))
         });
         without_quorum.count()
     }
@@ -140,7 +141,7 @@ impl Readiness {
     /// Checks that the meta group has a reachable leader. A minority partition has none.
     fn check_quorum(&self) -> Check {
         let leader = self.nodes.owner(ShardId::META).map(|owner| owner.node);
-        let reachable_leader = leader.filter(|leader| self.reaches(*leader));
+        let reachable_leader = leader.filter(|leader| self.is_reachable(*leader));
         Check {
             name: "quorum",
             ok: reachable_leader.is_some(),
@@ -186,26 +187,29 @@ impl Readiness {
 
     /// Reports clock skew but never fails: any other node would also be skewed against some peer.
     fn check_clocks(&self) -> Check {
-        let offsets = self.clocks.as_ref().map_or_else(Vec::new, |c| c.all());
-        let differing = offsets.into_iter().filter(|offset| offset.is_skewed);
-        let furthest = differing.max_by_key(|offset| offset.ahead_ms.abs());
+        let offsets = self
+            .clock_offsets
+            .as_ref()
+            .map_or_else(Vec::new, |c| c.all());
+        let skewed = offsets.into_iter().filter(|offset| offset.is_skewed);
+        let largest_offset = skewed.max_by_key(|offset| offset.ahead_ms.abs());
         Check {
             name: "clocks",
             ok: true,
-            detail: furthest.map_or_else(
+            detail: largest_offset.map_or_else(
                 || "the clocks of all reachable nodes are within a second of this node's".to_owned(),
-                |furthest| {
+                |largest_offset| {
                     format!(
                         "the clock of node {} is {} this one's: one of them writes wrong times into shadows and logs",
-                        furthest.node,
-                        format_clock_offset(furthest.ahead_ms)
+                        largest_offset.node,
+                        format_clock_offset(largest_offset.ahead_ms)
                     )
                 },
             ),
         }
     }
 
-    fn reaches(&self, node: NodeId) -> bool {
+    fn is_reachable(&self, node: NodeId) -> bool {
         let peers = self.nodes.peers();
         let is_connected = |node| {
             peers
@@ -237,18 +241,21 @@ impl Readiness {
     }
 
     /// Sets the gauges, for a scrape.
-    pub(super) fn record(&self) {
+    pub(super) fn record_metrics(&self) {
         #[expect(
             clippy::cast_precision_loss,
             reason = "counts of nodes and shards are small"
         )]
-        let number = |count: usize| count as f64;
+        let as_f64 = |count: usize| count as f64;
         let owners = self.count_owners();
-        gauge!(OWNED).set(number(owners.local));
-        gauge!(WITHOUT_OWNER).set(number(owners.unreachable));
-        if let Some(clocks) = &self.clocks {
-            let furthest = clocks.all().into_iter().map(|offset| offset.ahead_ms);
-            let ahead_ms = furthest.max_by_key(|ahead_ms| ahead_ms.abs());
+        gauge!(OWNED).set(as_f64(owners.local));
+        gauge!(WITHOUT_OWNER).set(as_f64(owners.unreachable));
+        if let Some(clock_offsets) = &self.clock_offsets {
+            let offsets_ms = clock_offsets
+                .all()
+                .into_iter()
+                .map(|offset| offset.ahead_ms);
+            let ahead_ms = offsets_ms.max_by_key(|ahead_ms| ahead_ms.abs());
             #[expect(clippy::cast_precision_loss, reason = "clock offsets are small")]
             gauge!(CLOCK_OFFSET).set(ahead_ms.unwrap_or_default() as f64 / 1000.0);
         }
@@ -263,7 +270,7 @@ impl Readiness {
                 .iter()
                 .filter(|peer| peer.reachability == reachability)
                 .count();
-            gauge!(PEERS, "reach" => label).set(number(count));
+            gauge!(PEERS, "reach" => label).set(as_f64(count));
         }
     }
 }
@@ -287,7 +294,7 @@ mod tests {
             nodes: Arc::<MemoryNodes>::clone(nodes),
             control_plane: Arc::new(control_plane),
             shards: SHARDS,
-            clocks: None,
+            clock_offsets: None,
             is_standalone: false,
         }
     }

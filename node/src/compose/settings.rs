@@ -76,7 +76,7 @@ fn issuer(config: &Config) -> IssuerSettings {
 
 pub(super) fn identity(config: &Config) -> IdentitySettings {
     let listeners = config.listeners.iter().map(|listener| {
-        let identity = match listener.identity {
+        let auth_method = match listener.identity {
             Identity::Certificate => AuthMethod::Certificate,
             Identity::SharedCertificate => AuthMethod::SharedCertificate,
             Identity::ClientId => AuthMethod::ClientId,
@@ -85,12 +85,12 @@ pub(super) fn identity(config: &Config) -> IdentitySettings {
             Identity::Password => AuthMethod::Password,
             Identity::Anonymous => AuthMethod::Anonymous,
         };
-        let shared = listener.certificates.clone();
+        let shared_names = listener.certificates.clone();
         (
             listener.name.clone(),
             ListenerAuth {
-                auth_method: identity,
-                shared_names: shared,
+                auth_method,
+                shared_names,
                 authorizer: listener.authorizer.clone(),
             },
         )

@@ -100,7 +100,7 @@ pub(super) fn start(health: &Arc<Health>, broker: &Arc<Broker>, interval: Durati
 struct Status {
     started_at: Instant,
     /// The time of the last update, and the counters at that time.
-    last: Option<(Instant, HashMap<String, f64>)>,
+    last_sample: Option<(Instant, HashMap<String, f64>)>,
     /// In the order of [`LOADS`] and [`WINDOWS`].
     averages: Vec<f64>,
     topics: Vec<String>,
@@ -110,13 +110,13 @@ impl Status {
     fn new(started_at: Instant) -> Self {
         let mut status = Self {
             started_at,
-            last: None,
+            last_sample: None,
             averages: vec![0.0; LOADS.len() * WINDOWS.len()],
             topics: Vec::new(),
         };
         let values = status.values("", started_at);
         status.topics = values.into_iter().map(|(topic, _)| topic).collect();
-        status.last = None;
+        status.last_sample = None;
         status
     }
 
@@ -127,7 +127,7 @@ impl Status {
     /// Derives every topic and its value from the rendered metrics.
     fn values(&mut self, metrics_text: &str, now: Instant) -> Vec<(String, String)> {
         let sums = sums(metrics_text);
-        self.advance(&sums, now);
+        self.update_averages(&sums, now);
 
         let sum = |name: &str| sums.get(name).copied().unwrap_or_default();
         let sessions = |state: &str| sum(&format!("{}{{state=\"{state}\"}}", broker::SESSIONS));
@@ -169,8 +169,11 @@ impl Status {
     }
 
     /// Updates the averages. The first update covers the node's whole uptime.
-    fn advance(&mut self, sums: &HashMap<String, f64>, now: Instant) {
-        let since = self.last.as_ref().map_or(self.started_at, |(at, _)| *at);
+    fn update_averages(&mut self, sums: &HashMap<String, f64>, now: Instant) {
+        let since = self
+            .last_sample
+            .as_ref()
+            .map_or(self.started_at, |(at, _)| *at);
         let minutes = now.duration_since(since).as_secs_f64() / 60.0;
         if minutes <= 0.0 {
             return;
@@ -178,11 +181,14 @@ impl Status {
 
         let mut averages = self.averages.iter_mut();
         for (_, metric) in LOADS {
-            let previous = self.last.as_ref().and_then(|(_, sums)| sums.get(metric));
+            let previous = self
+                .last_sample
+                .as_ref()
+                .and_then(|(_, sums)| sums.get(metric));
             let count = sums.get(metric).copied().unwrap_or_default();
             let rate = (count - previous.copied().unwrap_or_default()) / minutes;
             for ((_, window), average) in WINDOWS.into_iter().zip(averages.by_ref()) {
-                let weight = match self.last {
+                let weight = match self.last_sample {
                     None => 0.0,
                     Some(_) => (-minutes / window).exp(),
                 };
@@ -190,7 +196,7 @@ impl Status {
             }
         }
 
-        self.last = Some((now, sums.clone()));
+        self.last_sample = Some((now, sums.clone()));
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct TlsListeners {
 /// The inputs from which the listeners' TLS configurations are built.
 struct TlsInputs {
     config: Config,
-    ca: Vec<CertificateDer<'static>>,
+    file_cas: Vec<CertificateDer<'static>>,
     catalog_cas: TrustedCatalogCas,
 }
 
@@ -93,7 +93,7 @@ enum TlsListener {
     Mqtt {
         handle: TlsHandle,
         identity: Identity,
-        inside: ApplicationProtocol,
+        protocol: ApplicationProtocol,
     },
     Aws {
         switch: ReloadableTls,
@@ -119,7 +119,7 @@ impl TlsListeners {
     ) -> Result<Self, StartError> {
         let inputs = TlsInputs {
             config: config.clone(),
-            ca: load_ca_file(config)?,
+            file_cas: load_ca_file(config)?,
             catalog_cas,
         };
         inputs.update_trust_store(&ca_store)?;
@@ -153,7 +153,7 @@ impl TlsListeners {
         self.listeners.push(TlsListener::Mqtt {
             handle: handle.clone(),
             identity,
-            inside: protocol,
+            protocol,
         });
         Ok(handle)
     }
@@ -203,7 +203,7 @@ impl TlsListeners {
         let mut inputs = self.inputs.lock();
         let reloaded = TlsInputs {
             config: config.clone(),
-            ca: load_ca_file(config)?,
+            file_cas: load_ca_file(config)?,
             catalog_cas: inputs.catalog_cas.clone(),
         };
         self.replace(&reloaded)?;
@@ -237,9 +237,7 @@ impl TlsListeners {
     fn replace(&self, inputs: &TlsInputs) -> Result<(), StartError> {
         let build_config = |listener: &TlsListener| match listener {
             TlsListener::Mqtt {
-                identity,
-                inside: protocol,
-                ..
+                identity, protocol, ..
             } => inputs.mqtt(*identity, *protocol),
             TlsListener::Aws {
                 accepts_registered, ..
@@ -277,7 +275,7 @@ pub(crate) fn count_reload(is_success: bool) {
 impl TlsInputs {
     /// Replaces the CAs in `ca_store` with these.
     fn update_trust_store(&self, ca_store: &ClientCaStore) -> Result<(), StartError> {
-        let device_cas = [self.ca.as_slice(), &self.catalog_cas.devices].concat();
+        let device_cas = [self.file_cas.as_slice(), &self.catalog_cas.devices].concat();
         let result = ca_store.replace(&device_cas, &self.catalog_cas.bootstrap);
         result.map_err(|error| StartError::Tls(error.to_string()))
     }
@@ -367,7 +365,7 @@ impl TlsInputs {
     /// Returns the roots for device certificates.
     fn device_roots(&self) -> Result<RootCertStore, StartError> {
         let mut roots = RootCertStore::empty();
-        for certificate in &self.ca {
+        for certificate in &self.file_cas {
             let added = roots.add(certificate.clone());
             added.map_err(|error| StartError::Tls(error.to_string()))?;
         }

@@ -58,7 +58,7 @@ pub(super) fn follow(
         signers: Arc::clone(signers),
         broker: Arc::clone(broker),
         listeners,
-        adopted_revision: cluster.freshness.cache(Source::Catalog),
+        adopted_revision: cluster.freshness.register_cache(Source::Catalog),
     };
     Task::new("access_reload")
         .on(cluster.catalog.watch())

@@ -47,13 +47,13 @@ pub(super) fn tcp_bind_addresses(raw: &Raw) -> Vec<(String, SocketAddr)> {
 pub(super) fn check(raw: &Raw) -> Result<(), ConfigError> {
     let mut seen: Vec<(String, SocketAddr)> = Vec::new();
     for (key, address) in tcp_bind_addresses(raw) {
-        if let Some((first, taken_address)) = seen
+        if let Some((other_key, taken_address)) = seen
             .iter()
             .find(|(_, taken_address)| addresses_conflict(*taken_address, address))
         {
             return Err(invalid_value(
                 key,
-                format!("{address} is not available: {first} listens at {taken_address}"),
+                format!("{address} is not available: {other_key} listens at {taken_address}"),
             ));
         }
         seen.push((key, address));

@@ -135,17 +135,17 @@ pub fn load(
     };
     let mut raw = Raw::default();
     if path.is_some() {
-        raw = typed(&table, || display_path(path))?;
+        raw = deserialize_raw(&table, || display_path(path))?;
     }
 
     for (name, value) in environment {
         let name = name.to_string_lossy();
         if name.starts_with(PREFIX) {
             let text = value.into_string().map_err(|value| ConfigError::Syntax {
-                place: format!("environment variable {name}"),
+                location: format!("environment variable {name}"),
                 detail: format!("`{}` is not UTF-8", value.display()),
             })?;
-            raw = overlay(&mut table, &name, &text, &mut origins)?;
+            raw = apply_env_variable(&mut table, &name, &text, &mut origins)?;
         }
     }
 
@@ -193,11 +193,11 @@ fn display_path(path: Option<&Path>) -> String {
     path.map_or_else(String::new, |path| path.display().to_string())
 }
 
-fn typed(table: &Table, location: impl Fn() -> String) -> Result<Raw, ConfigError> {
+fn deserialize_raw(table: &Table, location: impl Fn() -> String) -> Result<Raw, ConfigError> {
     // Through text, because a second deserializer would compile the whole configuration twice.
-    let typed = toml::from_str(&table.to_string());
-    typed.map_err(|e: toml::de::Error| ConfigError::Syntax {
-        place: location(),
+    let parsed = toml::from_str(&table.to_string());
+    parsed.map_err(|e: toml::de::Error| ConfigError::Syntax {
+        location: location(),
         detail: with_suggestion(e.message()),
     })
 }
@@ -218,7 +218,7 @@ fn with_origin(
                 },
             };
             ConfigError::Value {
-                place: location,
+                location,
                 key,
                 detail,
             }
@@ -234,7 +234,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
         source,
     })?;
     let text = text::decode(&bytes).map_err(|cause| ConfigError::Syntax {
-        place: path.display().to_string(),
+        location: path.display().to_string(),
         detail: cause.to_string(),
     })?;
 
@@ -256,7 +256,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
             .unwrap_or_default();
         }
         ConfigError::Syntax {
-            place: format!("{}:{line}", path.display()),
+            location: format!("{}:{line}", path.display()),
             detail,
         }
     };
@@ -290,7 +290,7 @@ fn record_origins(
 
 /// Applies `UMBEL__SECTION__KEY=value` to `section.key`. The value is parsed as TOML. It is used as
 /// a string if it is not valid TOML or if the key expects a string, as with a zone named `1`.
-fn overlay(
+fn apply_env_variable(
     table: &mut Table,
     name: &str,
     text: &str,
@@ -298,7 +298,7 @@ fn overlay(
 ) -> Result<Raw, ConfigError> {
     let location = || format!("environment variable {name}");
     let syntax_error = |detail: &str| ConfigError::Syntax {
-        place: location(),
+        location: location(),
         detail: detail.to_owned(),
     };
 
@@ -318,7 +318,7 @@ fn overlay(
         if let Some(inner) = section_mut(table, section) {
             inner.insert(key.to_owned(), value);
         }
-        typed(table, location)
+        deserialize_raw(table, location)
     };
     let value = toml::from_str::<Table>(&format!("value = {text}")).ok();
     let value = value.filter(|parsed| parsed.len() == 1);

@@ -68,18 +68,18 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The text is not valid TOML, or a key or value is unknown.
-    #[error("{place}: {detail}")]
+    #[error("{location}: {detail}")]
     Syntax {
         /// File and line, or environment variable.
-        place: String,
+        location: String,
         /// The error, with a suggestion if there is one.
         detail: String,
     },
     /// A value has the right type but is invalid.
-    #[error("{place}{key}: {detail}")]
+    #[error("{location}{key}: {detail}")]
     Value {
         /// The location of the key followed by a colon, or empty if the key was not set.
-        place: String,
+        location: String,
         /// The key, dotted.
         key: String,
         detail: String,

@@ -60,8 +60,8 @@ pub(super) fn derive_limits(raw: &mut raw::Mqtt, memory: u64, descriptors: usize
 }
 
 pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
-    let max_packet_size = packet("mqtt.max_packet_size", raw.max_packet_size.0)?;
-    let max_connect_size = packet("mqtt.max_connect_size", raw.max_connect_size.0)?;
+    let max_packet_size = packet_size("mqtt.max_packet_size", raw.max_packet_size.0)?;
+    let max_connect_size = packet_size("mqtt.max_connect_size", raw.max_connect_size.0)?;
     if raw.topic_levels_max > topic::LEVELS_MAX {
         let detail = format!("must not be above {}", topic::LEVELS_MAX);
         return Err(invalid_value("mqtt.topic_levels_max", detail));
@@ -112,7 +112,7 @@ pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
     })
 }
 
-fn packet(key: &str, bytes: u64) -> Result<u32, ConfigError> {
+fn packet_size(key: &str, bytes: u64) -> Result<u32, ConfigError> {
     u32::try_from(bytes)
         .ok()
         .filter(|bytes| (1024..=256 << 20).contains(bytes))

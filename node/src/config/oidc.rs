@@ -6,7 +6,7 @@ use hyper::Uri;
 use rustls::RootCertStore;
 use umbel_core::{ids::Name, text};
 use umbel_services::users::{OidcSettings, Secret};
-use umbel_web::is_private;
+use umbel_web::is_secure_url;
 
 use super::{
     ConfigError,
@@ -68,7 +68,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
 fn parse_secure_url(key: &str, url: &str) -> Result<String, ConfigError> {
     let detail = "must be like https://sso.example.com/realms/fleet; http:// is for a provider on this machine";
     let parsed = url.parse::<Uri>().ok();
-    let is_valid = parsed.is_some_and(|uri| is_private(&uri) && uri.query().is_none());
+    let is_valid = parsed.is_some_and(|uri| is_secure_url(&uri) && uri.query().is_none());
     if is_valid && !url.contains('#') {
         Ok(url.trim_end_matches('/').to_owned())
     } else {

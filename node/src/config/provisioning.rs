@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use hyper::Uri;
 use umbel_core::{certificates::parse_validity, ids::Name};
 use umbel_services::{certificates::ValiditySettings, provisioning::HookSettings};
-use umbel_web::is_private;
+use umbel_web::is_secure_url;
 
 use super::{ConfigError, oidc::roots, raw, resolve::invalid_value};
 
@@ -15,7 +15,7 @@ pub(super) fn resolve(raw: &raw::Provisioning) -> Result<HookSettings, ConfigErr
     for (name, url) in &raw.hooks {
         let name = Name::parse(name);
         let name = name.map_err(|error| invalid_value(key, error.to_string()))?;
-        if !url.parse::<Uri>().is_ok_and(|uri| is_private(&uri)) {
+        if !url.parse::<Uri>().is_ok_and(|uri| is_secure_url(&uri)) {
             let detail = format!(
                 "`{name}` must be like https://erp.example.com/devices; http:// is for this machine"
             );

@@ -89,19 +89,19 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
 
     Ok(ResolvedQuotas {
         http: limits::Quotas {
-            requests: checked(Quota::Requests, quotas.requests_per_caller as u64)?,
-            streams: checked(Quota::Streams, quotas.streams_per_caller as u64)?,
-            connections: checked(Quota::Connections, quotas.connections_per_caller as u64)?,
-            downloads: checked(Quota::Downloads, quotas.downloads_per_device as u64)?,
-            upload_buffer: checked(Quota::UploadBuffer, quotas.upload_buffer_per_caller.0)?,
-            audit_bytes_per_hour: checked(Quota::AuditBytes, audit_bytes)?,
-            event_bytes_per_minute: checked(Quota::EventRate, event_bytes)?,
+            requests: check_quota(Quota::Requests, quotas.requests_per_caller as u64)?,
+            streams: check_quota(Quota::Streams, quotas.streams_per_caller as u64)?,
+            connections: check_quota(Quota::Connections, quotas.connections_per_caller as u64)?,
+            downloads: check_quota(Quota::Downloads, quotas.downloads_per_device as u64)?,
+            upload_buffer: check_quota(Quota::UploadBuffer, quotas.upload_buffer_per_caller.0)?,
+            audit_bytes_per_hour: check_quota(Quota::AuditBytes, audit_bytes)?,
+            event_bytes_per_minute: check_quota(Quota::EventRate, event_bytes)?,
             reserved_requests: quotas.reserved_requests,
             reserved_streams: quotas.reserved_streams,
         },
-        retained_messages: checked(Quota::RetainedMessages, messages)?,
-        retained_bytes: checked(Quota::RetainedBytes, bytes)?,
-        named_shadows: checked(Quota::NamedShadows, quotas.named_shadows_per_device as u64)?,
+        retained_messages: check_quota(Quota::RetainedMessages, messages)?,
+        retained_bytes: check_quota(Quota::RetainedBytes, bytes)?,
+        named_shadows: check_quota(Quota::NamedShadows, quotas.named_shadows_per_device as u64)?,
         trusted_callers: TrustedNames::new(&quotas.trusted_callers),
         trusted_clients: TrustedNames::new(&quotas.trusted_clients),
     })
@@ -117,8 +117,8 @@ pub(super) fn event_limits(raw: &Raw) -> Result<events::Limits, ConfigError> {
     Ok(events::Limits {
         per_device: raw.events.max_per_device,
         per_shard: raw.events.max_per_shard,
-        bytes_per_device: checked(Quota::EventBytes, raw.quotas.event_bytes_per_device.0)?,
-        media_bytes_per_device: checked(Quota::MediaBytes, media)?,
+        bytes_per_device: check_quota(Quota::EventBytes, raw.quotas.event_bytes_per_device.0)?,
+        media_bytes_per_device: check_quota(Quota::MediaBytes, media)?,
     })
 }
 
@@ -126,7 +126,7 @@ fn default_share(total: u64) -> u64 {
     total.div_ceil(DEFAULT_DIVISOR).max(1)
 }
 
-fn checked<N: TryFrom<u64>>(quota: Quota, value: u64) -> Result<N, ConfigError> {
+fn check_quota<N: TryFrom<u64>>(quota: Quota, value: u64) -> Result<N, ConfigError> {
     let key = format!("quotas.{}", quota.key());
     let too_large = format!("{value} is too large: use less than {}", u32::MAX);
     N::try_from(positive(&key, value)?).map_err(|_overflow| invalid_value(key, too_large))

@@ -66,12 +66,12 @@ pub(super) fn is_section(path: &str) -> bool {
     SECTIONS.iter().any(|section| section.name == path)
 }
 
-const fn seconds(n: u64) -> Span {
-    Span(std::time::Duration::from_secs(n))
+const fn seconds(count: u64) -> Span {
+    Span(std::time::Duration::from_secs(count))
 }
 
-const fn kib(n: u64) -> Size {
-    Size(n << 10)
+const fn kib(count: u64) -> Size {
+    Size(count << 10)
 }
 
 section!(

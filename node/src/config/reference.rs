@@ -68,7 +68,7 @@ fn write_section(page: &mut String, section: &Described, defaults: Option<&Table
         let variable = if section.is_list {
             String::new()
         } else {
-            format!(" `{}` |", variable(name, key.name))
+            format!(" `{}` |", env_variable(name, key.name))
         };
         write_line(&format!(
             "| `{}` | {kind} | {default} |{variable} {description} |",
@@ -105,7 +105,7 @@ fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> Strin
 }
 
 /// Returns the environment variable that sets a key.
-fn variable(section: &str, key: &str) -> String {
+fn env_variable(section: &str, key: &str) -> String {
     format!("UMBEL__{section}__{key}")
         .replace('.', "__")
         .to_uppercase()

@@ -23,7 +23,7 @@ use super::{
 
 pub(super) fn invalid_value(key: impl Into<String>, detail: impl Into<String>) -> ConfigError {
     ConfigError::Value {
-        place: String::new(), // Filled in by the loader.
+        location: String::new(), // Filled in by the loader.
         key: key.into(),
         detail: detail.into(),
     }
@@ -89,7 +89,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
 
 fn storage(raw: &Raw) -> Result<Storage, ConfigError> {
     Ok(Storage {
-        cache: cache(raw.storage.cache.0)?,
+        cache: cache_size(raw.storage.cache.0)?,
         reserve: raw.storage.reserve.0,
         warn_below: super::volume::warn_below(raw),
         follows_volume: super::volume::follows_volume(raw),
@@ -254,7 +254,7 @@ pub(super) fn size(key: &str, bytes: u64) -> Result<usize, ConfigError> {
 /// The smallest cache that sled accepts.
 const CACHE_MIN: u64 = 256;
 
-fn cache(bytes: u64) -> Result<u64, ConfigError> {
+fn cache_size(bytes: u64) -> Result<u64, ConfigError> {
     if bytes < CACHE_MIN {
         let detail = format!("must be at least {CACHE_MIN} bytes; 64MiB is the default");
         return Err(invalid_value("storage.cache", detail));

@@ -80,9 +80,12 @@ pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> 
     let folder = super::utf8_data_dir(&args.data)?;
     let count = usize::from(args.nodes);
     let mut free_ports = args.any_port.then(free_link_ports);
-    let slots = (0..count).map(|n| NodeSlot::prepare(&folder, n, free_ports.as_mut()));
+    let slots = (0..count).map(|index| NodeSlot::prepare(&folder, index, free_ports.as_mut()));
     let slots = slots.collect::<Result<Vec<_>>>()?;
-    let seeds: Vec<_> = slots.iter().map(|slot| slot.link.to_string()).collect();
+    let seeds: Vec<_> = slots
+        .iter()
+        .map(|slot| slot.cluster_address.to_string())
+        .collect();
 
     // Start existing members first, because joining requires a quorum.
     let (existing, mut new_slots): (Vec<_>, Vec<_>) =
@@ -93,7 +96,7 @@ pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> 
     let (mut members, removed) = start_existing_members(existing).await?;
     // Replace each node that an operator removed with a new one.
     for slot in removed {
-        slot.set_aside()?;
+        slot.archive_removed_node()?;
         new_slots.push(slot);
     }
 
@@ -207,7 +210,7 @@ fn free_link_ports() -> impl Iterator<Item = u16> {
 struct NodeSlot {
     index: u16,
     folder: PathBuf,
-    link: SocketAddr,
+    cluster_address: SocketAddr,
 }
 
 impl NodeSlot {
@@ -235,11 +238,11 @@ impl NodeSlot {
         };
         fs::write(&port_file, port.to_string()).with_context(folder_name)?;
 
-        let link = SocketAddr::from(([127, 0, 0, 1], port));
+        let cluster_address = SocketAddr::from(([127, 0, 0, 1], port));
         Ok(Self {
             index,
             folder,
-            link,
+            cluster_address,
         })
     }
 
@@ -256,23 +259,25 @@ impl NodeSlot {
     }
 
     fn configure(&self, files: &Files, seeds: &[String], any_port: bool) -> Result<()> {
-        let others = seeds.iter().filter(|seed| **seed != self.link.to_string());
-        let others: Vec<_> = others.map(|seed| format!("\"{seed}\"")).collect();
-        let link = self.link;
+        let other_seeds = seeds
+            .iter()
+            .filter(|seed| **seed != self.cluster_address.to_string());
+        let other_seeds: Vec<_> = other_seeds.map(|seed| format!("\"{seed}\"")).collect();
+        let cluster_address = self.cluster_address;
         let zone = self.index + 1;
-        let others = others.join(", ");
-        let cluster = format!(
-            "[cluster]\nbind = \"{link}\"\nseeds = [{others}]\nzone = \"zone-{zone}\"\ntransfers_max = {TRANSFERS_MAX}\n\n"
+        let other_seeds = other_seeds.join(", ");
+        let cluster_section = format!(
+            "[cluster]\nbind = \"{cluster_address}\"\nseeds = [{other_seeds}]\nzone = \"zone-{zone}\"\ntransfers_max = {TRANSFERS_MAX}\n\n"
         );
-        let ports = (!any_port).then_some(self.index * PORT_STEP);
-        let text = super::configuration(&self.data(), &files.ca_dir, ports, &cluster);
-        let text = text + &files.profiles.configuration(ports) + &files.backup_section;
+        let port_offset = (!any_port).then_some(self.index * PORT_STEP);
+        let text = super::configuration(&self.data(), &files.ca_dir, port_offset, &cluster_section);
+        let text = text + &files.profiles.configuration(port_offset) + &files.backup_section;
         let path = self.config();
         fs::write(&path, text).with_context(|| path.display().to_string())
     }
 
     /// Moves a removed node's data aside, so that a new node can use the slot.
-    fn set_aside(&self) -> Result<()> {
+    fn archive_removed_node(&self) -> Result<()> {
         let identity = ClusterIdentity::load(&self.data())?;
         let id = identity.context("the node has no cluster identity")?.node;
         let from = self.data();

@@ -42,7 +42,7 @@ pub struct Files {
     pub ca: PathBuf,
     /// The CA directory.
     ca_dir: PathBuf,
-    sample: (PathBuf, PathBuf),
+    sample_device_paths: (PathBuf, PathBuf),
     /// The section `[backup]` of all nodes. Empty without `--demo`.
     backup_section: String,
     /// The profiles selected with `--profile`.
@@ -52,14 +52,14 @@ pub struct Files {
 /// The simulated devices.
 #[derive(Clone, Copy, Debug)]
 pub struct SimulatedFleet {
-    devices: usize,
+    device_count: usize,
     is_demo: bool,
 }
 
 impl SimulatedFleet {
     pub const fn from_args(args: &DevArgs) -> Self {
         Self {
-            devices: args.devices,
+            device_count: args.devices,
             is_demo: args.demo,
         }
     }
@@ -72,11 +72,11 @@ impl SimulatedFleet {
         mut print: impl FnMut(&str),
     ) -> JoinSet<()> {
         let Some(api) = api.filter(|_| self.is_demo) else {
-            return simulate::start(self.devices, &brokers);
+            return simulate::start(self.device_count, &brokers);
         };
-        print(&demo::startup_message(self.devices));
+        print(&demo::startup_message(self.device_count));
         let mut tasks = JoinSet::new();
-        tasks.spawn(Box::pin(demo::run_demo(self.devices, api, brokers)));
+        tasks.spawn(Box::pin(demo::run_demo(self.device_count, api, brokers)));
         tasks
     }
 }
@@ -100,7 +100,7 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
         .collect();
     ca.issue_server_with(&names, key_kind, now)?
         .write(&ca_dir, "server")?;
-    let sample = sample_certificate(&ca, &folder, now)?;
+    let sample_device_paths = sample_certificate(&ca, &folder, now)?;
 
     let config = folder.join("umbel.toml");
     let port_offset = (!args.any_port).then_some(0);
@@ -117,7 +117,7 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
         config,
         ca: ca_dir.join(CERTIFICATE_FILE),
         ca_dir,
-        sample,
+        sample_device_paths,
         backup_section,
         profiles,
     })
@@ -165,14 +165,19 @@ fn sample_certificate(
 
 /// Renders a node configuration. `port_offset` is an offset to the default ports. With `None`, the
 /// OS assigns them.
-fn configuration(data: &Path, ca_dir: &Path, port_offset: Option<u16>, cluster: &str) -> String {
+fn configuration(
+    data: &Path,
+    ca_dir: &Path,
+    port_offset: Option<u16>,
+    cluster_section: &str,
+) -> String {
     let port = |default_port: u16| port_offset.map_or(0, |offset| default_port + offset);
-    let text = |path: PathBuf| toml::Value::String(path.display().to_string());
+    let quoted = |path: PathBuf| toml::Value::String(path.display().to_string());
 
     format!(
         "# Written by `umbel dev`, every time it starts.\n\
          [node]\ndata_dir = {data}\nadmin_password_file = {password}\naws_credentials_file = {credentials}\n\n\
-         {cluster}\
+         {cluster_section}\
          [tls]\nca = {ca}\ncertificate = {certificate}\nkey = {key}\n\n\
          [shadow]\ndelta_on_subscribe = true\n\n\
          [http]\nbind = \"127.0.0.1:{http}\"\n\n\
@@ -181,12 +186,12 @@ fn configuration(data: &Path, ca_dir: &Path, port_offset: Option<u16>, cluster: 
          [[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:{mqtt}\"\nidentity = \"anonymous\"\n\n\
          [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"127.0.0.1:{mqtts}\"\nidentity = \"certificate\"\n\n\
          [[listener]]\nname = \"ws\"\nkind = \"ws\"\nbind = \"127.0.0.1:{ws}\"\nidentity = \"anonymous\"\norigins = [\"localhost\"]\n",
-        data = text(data.to_owned()),
-        password = text(ca_dir.with_file_name(PASSWORD_FILE)),
-        credentials = text(ca_dir.with_file_name(CREDENTIALS_FILE)),
-        ca = text(ca_dir.join("ca.pem")),
-        certificate = text(ca_dir.join("server.pem")),
-        key = text(ca_dir.join("server.key")),
+        data = quoted(data.to_owned()),
+        password = quoted(ca_dir.with_file_name(PASSWORD_FILE)),
+        credentials = quoted(ca_dir.with_file_name(CREDENTIALS_FILE)),
+        ca = quoted(ca_dir.join("ca.pem")),
+        certificate = quoted(ca_dir.join("server.pem")),
+        key = quoted(ca_dir.join("server.key")),
         http = port(8080),
         api = port(8444),
         aws = port(8443),
@@ -209,7 +214,7 @@ pub fn with_hint(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// Renders the startup banner: the endpoints and three commands to copy.
-pub fn startup_banner(files: &Files, bound: &Endpoints, devices: usize) -> String {
+pub fn startup_banner(files: &Files, bound: &Endpoints, device_count: usize) -> String {
     let address = |name: &str| {
         bound
             .listeners
@@ -226,9 +231,9 @@ pub fn startup_banner(files: &Files, bound: &Endpoints, devices: usize) -> Strin
             |bound| format!("https://localhost:{}", bound.port()),
         )
     };
-    let certificate = files.sample.0.display();
-    let key = files.sample.1.display();
-    let thing = if devices > 0 {
+    let certificate = files.sample_device_paths.0.display();
+    let key = files.sample_device_paths.1.display();
+    let thing = if device_count > 0 {
         simulate::name(1)
     } else {
         "kettle".to_owned()
@@ -276,7 +281,7 @@ pub async fn cluster(
         crate::ports_file::write_json(path, &ports)?;
     }
 
-    print(&cluster_welcome(&members, args.devices));
+    print(&cluster_banner(&members, args.devices));
     files
         .profiles
         .startup_messages(&ports)
@@ -299,7 +304,7 @@ pub async fn cluster(
 }
 
 /// Renders the cluster's startup banner: node addresses and commands to try.
-fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
+fn cluster_banner(members: &[many::Member], device_count: usize) -> String {
     let mut lines = vec![format!(
         "  {:<6}{:<18}{:<7}{:<11}{:<24}{:<7}{:<9}log",
         "node", "MQTT", "TLS", "WebSocket", "API", "AWS", "pid"
@@ -324,7 +329,7 @@ fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
     let Some((first, last)) = members.first().zip(members.last()) else {
         return lines;
     };
-    let thing = if devices > 0 {
+    let thing = if device_count > 0 {
         simulate::name(1)
     } else {
         "kettle".to_owned()

@@ -23,29 +23,29 @@ const PACKET_BYTES_MAX: usize = 128 << 10;
 const RAMP_UP: Duration = Duration::from_secs(2);
 
 /// The id of the `n`th simulated device.
-pub fn name(n: usize) -> String {
-    format!("sim-{n:04}")
+pub fn name(number: usize) -> String {
+    format!("sim-{number:04}")
 }
 
 /// Runs the devices until the returned set is dropped. They are spread over the brokers, and each
 /// fails over to the next broker.
-pub fn start(devices: usize, brokers: &[SocketAddr]) -> JoinSet<()> {
+pub fn start(device_count: usize, brokers: &[SocketAddr]) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    for n in 1..=devices {
+    for number in 1..=device_count {
         let delay = RAMP_UP.mul_f64(rand::rng().random());
-        let brokers = rotated(brokers, n);
+        let brokers = rotated(brokers, number);
         tasks.spawn(async move {
             time::sleep(delay).await;
-            Device::new(name(n)).run(&brokers).await;
+            Device::new(name(number)).run(&brokers).await;
         });
     }
     tasks
 }
 
 /// The brokers in the order in which the `n`th device tries them.
-pub(super) fn rotated(brokers: &[SocketAddr], n: usize) -> Vec<SocketAddr> {
+pub(super) fn rotated(brokers: &[SocketAddr], index: usize) -> Vec<SocketAddr> {
     let mut brokers = brokers.to_vec();
-    let offset = n % brokers.len().max(1);
+    let offset = index % brokers.len().max(1);
     brokers.rotate_left(offset);
     brokers
 }
@@ -68,7 +68,7 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
     let first_report_at = time::Instant::now() + interval.mul_f64(rand::random());
     let mut reports = time::interval_at(first_report_at, interval);
     reports.set_missed_tick_behavior(time::MissedTickBehavior::Skip);
-    let measure = |device: &Device, is_first| {
+    let send_telemetry = |device: &Device, is_first| {
         let sensors = device.sensors.iter();
         for (topic, body) in sensors
             .flat_map(|sensors| sensors.messages(&device.id, &device.firmware.version, is_first))
@@ -82,8 +82,8 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
     loop {
         let pending_report = tokio::select! {
             _ = reports.tick(), if is_connected => {
-                measure(device, false);
-                if let Some((topic, body)) = device.firmware.block_request().map(|request| device.address(request)) {
+                send_telemetry(device, false);
+                if let Some((topic, body)) = device.firmware.block_request().map(|request| device.with_thing_prefix(request)) {
                     publish(topic, body);
                 }
                 device.sensors.is_none().then(|| device.report())
@@ -95,7 +95,7 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
                     let filters = filters.map(|filter| SubscribeFilter::new(filter, QoS::AtLeastOnce));
                     // A full queue means the event loop is behind; the next connection tries again.
                     drop(client.try_subscribe_many(filters));
-                    measure(device, true);
+                    send_telemetry(device, true);
                     Some(device.report())
                 },
                 ClientEvent::Subscribed => {
@@ -184,13 +184,13 @@ impl Device {
         match topic.and_then(|topic| self.firmware.respond(topic, &message.payload)) {
             Some(requests) => requests
                 .into_iter()
-                .map(|request| self.address(request))
+                .map(|request| self.with_thing_prefix(request))
                 .collect(),
             None => Vec::from_iter(agent::respond(&self.id, &message.topic, &message.payload)),
         }
     }
 
-    fn address(&self, (topic, body): Request) -> (String, Value) {
+    fn with_thing_prefix(&self, (topic, body): Request) -> (String, Value) {
         (format!("$aws/things/{}/{topic}", self.id), body)
     }
 

@@ -100,12 +100,12 @@ fn is_fully_replicated(cluster: &Value) -> bool {
 
 /// Formats the message for full replication, with instructions for testing failover.
 fn format_replicated(members: &[Member], nodes: &Value) -> String {
-    let last = members.last();
-    let kill_hint = last.map(|last| {
+    let last_member = members.last();
+    let kill_hint = last_member.map(|last_member| {
         format!(
             "\n\nTo test failover, kill node {} and watch this output.\n  kill -9 {}\n",
-            last.id,
-            last.pid()
+            last_member.id,
+            last_member.pid()
         )
     });
     format!(

@@ -106,8 +106,8 @@ pub(super) fn write(layout: &Layout, existing: Existing, text: &str) -> Result<(
 }
 
 pub(super) fn render(layout: &Layout, data: &Path, host: &str, args: &InitArgs) -> Result<String> {
-    let local = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let public = args.bind.unwrap_or_else(|| wildcard_for(&args.hosts));
+    let loopback_ip = IpAddr::from(Ipv4Addr::LOCALHOST);
+    let public_ip = args.bind.unwrap_or_else(|| wildcard_for(&args.hosts));
     // Open sockets keep the system from choosing a port twice.
     let mut reserved = Vec::new();
     let mut address = |ip: IpAddr, port: u16| -> Result<SocketAddr> {
@@ -138,15 +138,15 @@ pub(super) fn render(layout: &Layout, data: &Path, host: &str, args: &InitArgs) 
         ca = quoted(&layout.directory.join("ca.pem")),
         certificate = quoted(&layout.directory.join("server.pem")),
         key = quoted(&layout.directory.join("server.key")),
-        http = address(local, 8080)?,
-        api = address(public, API_PORT)?,
-        aws = address(public, 8443)?,
-        mqtts = address(public, 8883)?,
-        apps = address(public, 8884)?,
-        mqtt = address(local, 1883)?,
+        http = address(loopback_ip, 8080)?,
+        api = address(public_ip, API_PORT)?,
+        aws = address(public_ip, 8443)?,
+        mqtts = address(public_ip, 8883)?,
+        apps = address(public_ip, 8884)?,
+        mqtt = address(loopback_ip, 1883)?,
     );
     if args.cluster || args.join.is_some() {
-        text += &cluster_section(address(public, CLUSTER_PORT)?, host, args)?;
+        text += &cluster_section(address(public_ip, CLUSTER_PORT)?, host, args)?;
     }
     drop(reserved);
     Ok(text)

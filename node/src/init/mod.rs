@@ -65,16 +65,16 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
     let hint = || format!("correct {}, then run this command again", path.display());
     let loaded = preflight::load_and_check(Some(&path)).with_context(hint)?;
     let config = &loaded.config;
-    let entered = match Box::pin(preflight::check_environment(&loaded, Some(&path))).await {
+    let join_result = match Box::pin(preflight::check_environment(&loaded, Some(&path))).await {
         Ok(_) => Box::pin(enter_cluster(config, &layout, args)).await,
         Err(error) => Err(error.into()),
     };
     // Without the new file, the next run can apply other flags.
-    if entered.is_err() && existing == Existing::Absent && !datadir::is_in_use(&layout.data) {
+    if join_result.is_err() && existing == Existing::Absent && !datadir::is_in_use(&layout.data) {
         fs::remove_file(&path).with_context(|| path.display().to_string())?;
-        entered.context("no configuration was saved: correct the cause or the flags (--any-port selects free ports), then run this command again")?;
+        join_result.context("no configuration was saved: correct the cause or the flags (--any-port selects free ports), then run this command again")?;
     } else {
-        entered.with_context(hint)?;
+        join_result.with_context(hint)?;
     }
     if args.no_start {
         return Ok(summary::prepared(&layout, host));

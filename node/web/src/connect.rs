@@ -43,7 +43,7 @@ impl tower::Service<Uri> for Connector {
                 80
             };
             let addresses = lookup_host((host, uri.port_u16().unwrap_or(default_port))).await?;
-            let stream = race(addresses.collect()).await?;
+            let stream = connect_to_any(addresses.collect()).await?;
             stream.set_nodelay(true)?;
             Ok(TokioIo::new(stream))
         };
@@ -51,7 +51,7 @@ impl tower::Service<Uri> for Connector {
     }
 }
 
-async fn race(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut addresses = addresses.into_iter();
     let mut attempts = FuturesUnordered::new();
     let mut failure = io::Error::other("the host has no address");
@@ -82,7 +82,7 @@ mod tests {
         let (full, open) = (listen(0), listen(8));
         let addresses = [&full, &open].map(|one| one.local_addr().unwrap());
         let _filler = TcpStream::connect(addresses[0]).await.unwrap();
-        let stream = race(addresses.to_vec()).await.unwrap();
+        let stream = connect_to_any(addresses.to_vec()).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
     }
 }

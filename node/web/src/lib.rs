@@ -140,7 +140,7 @@ where
     ) -> Result<WebResponse, WebError> {
         let web_error = |detail: String, was_sent| WebError { detail, was_sent };
         outbound::check().map_err(|reason| web_error(reason, false))?;
-        if !self.allows_http && !is_private(request.uri()) {
+        if !self.allows_http && !is_secure_url(request.uri()) {
             let detail = "the URL must use https://, because others could read the traffic";
             return Err(web_error(detail.to_owned(), false));
         }
@@ -179,7 +179,7 @@ where
 }
 
 /// Returns whether traffic to `uri` is safe from eavesdropping: it uses HTTPS or loopback.
-pub fn is_private(uri: &Uri) -> bool {
+pub fn is_secure_url(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
     let is_loopback = host == "localhost" || address.is_ok_and(|ip| ip.is_loopback());

@@ -50,7 +50,7 @@ pub(super) enum WriteFailure {
 #[derive(Default)]
 pub(super) struct Batch {
     inner: LogBatch,
-    pub(super) entries: u64,
+    pub(super) entry_count: u64,
 }
 
 impl Batch {
@@ -59,7 +59,7 @@ impl Batch {
         group: GroupId,
         entries: Vec<(u64, Bytes)>,
     ) -> Result<(), String> {
-        self.entries += entries.len() as u64;
+        self.entry_count += entries.len() as u64;
         let entries: Vec<_> = entries
             .into_iter()
             .map(|(index, data)| Entry::new(index, data))
@@ -123,7 +123,7 @@ pub(super) struct Sizes {
 pub(super) fn open<F: FileSystem + 'static>(
     dir: &str,
     sizes: Sizes,
-    files: Arc<F>,
+    file_system: Arc<F>,
     is_strict: bool,
 ) -> Result<Box<dyn Disk>, String> {
     let recovery_mode = if is_strict {
@@ -144,7 +144,7 @@ pub(super) fn open<F: FileSystem + 'static>(
     };
 
     let engine = catch_panic("opening the log", || {
-        Engine::open_with_file_system(config, files)
+        Engine::open_with_file_system(config, file_system)
     })?
     .map_err(|error| error.to_string())?;
     Ok(Box::new(engine))

@@ -31,7 +31,7 @@ impl HighWater {
             .open(path)?;
 
         let mut bytes = [0; BYTES];
-        let number = match file.read_exact_at(&mut bytes, 0) {
+        let flush_number = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(bytes).unwrap_or_else(|| {
                 tracing::warn!(path = %path.display(), "cannot read the high-water mark of the Raft log");
                 0
@@ -39,12 +39,12 @@ impl HighWater {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
             Err(error) => return Err(error),
         };
-        Ok((Self(file), number))
+        Ok((Self(file), flush_number))
     }
 
     /// Notes that everything up to flush `number` is durable.
-    pub(super) fn raise(&self, number: u64) -> io::Result<()> {
-        self.0.write_all_at(&encode(number), 0)
+    pub(super) fn raise(&self, flush_number: u64) -> io::Result<()> {
+        self.0.write_all_at(&encode(flush_number), 0)
     }
 }
 

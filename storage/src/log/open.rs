@@ -75,12 +75,12 @@ pub(super) struct Recovered {
 pub(super) fn recover<F: FileSystem + 'static>(
     dir: &Path,
     sizes: Sizes,
-    files: &Arc<F>,
+    file_system: &Arc<F>,
     space: &Arc<DiskSpace>,
 ) -> Result<Recovered, OpenError> {
     let rejections_before = space.rejected_write_count();
-    let files = Arc::new(MonitoredFileSystem::new(files, space));
-    recover_on(dir, sizes, &files).map_err(|error| {
+    let file_system = Arc::new(MonitoredFileSystem::new(file_system, space));
+    recover_on(dir, sizes, &file_system).map_err(|error| {
         if let OpenError::Io { source, .. } = &error
             && is_disk_unwritable(source)
         {
@@ -99,7 +99,7 @@ pub(super) fn recover<F: FileSystem + 'static>(
 fn recover_on<F: FileSystem + 'static>(
     dir: &Path,
     sizes: Sizes,
-    files: &Arc<F>,
+    file_system: &Arc<F>,
 ) -> Result<Recovered, OpenError> {
     let io_error = |source| OpenError::Io {
         path: dir.to_owned(),
@@ -111,13 +111,13 @@ fn recover_on<F: FileSystem + 'static>(
     };
 
     let engine_dir = dir.join("engine");
-    permissions::dir(&engine_dir)
-        .and_then(|()| permissions::dir(dir))
+    permissions::create_private_dir(&engine_dir)
+        .and_then(|()| permissions::create_private_dir(dir))
         .map_err(io_error)?;
     let is_loss_accepted = !dir.join("high-water").exists();
     let (high_water, expected) = HighWater::open(&dir.join("high-water")).map_err(io_error)?;
     let rewrite_marker = RewriteMarker::open(dir, &engine_dir).map_err(io_error)?;
-    let name = engine_dir
+    let engine_path = engine_dir
         .to_str()
         .ok_or_else(|| damaged("path is not UTF-8".to_owned()))?;
 
@@ -127,11 +127,12 @@ fn recover_on<F: FileSystem + 'static>(
         .map_err(damaged)?;
 
     let mut guard = RepairGuard::unfinished(dir, &engine_dir).map_err(io_error)?;
-    let disk = match disk::open(name, sizes, Arc::clone(files), true) {
+    let disk = match disk::open(engine_path, sizes, Arc::clone(file_system), true) {
         Ok(disk) => disk,
         Err(reason) => {
             guard = Some(RepairGuard::before_repair(dir, &engine_dir).map_err(io_error)?);
-            let disk = disk::open(name, sizes, Arc::clone(files), false).map_err(damaged)?;
+            let disk =
+                disk::open(engine_path, sizes, Arc::clone(file_system), false).map_err(damaged)?;
             tracing::info!(reason, "the Raft log was not closed: torn end truncated");
             disk
         },
@@ -151,7 +152,7 @@ fn recover_on<F: FileSystem + 'static>(
     }
 
     rewrite_marker.check().map_err(damaged)?;
-    let flush_number = number(disk.value(NODE_REGION, KEY_FLUSH));
+    let flush_number = decode_u64(disk.value(NODE_REGION, KEY_FLUSH));
     if flush_number < expected {
         return Err(OpenError::Lost {
             path: dir.to_owned(),
@@ -195,11 +196,11 @@ pub(super) fn load_view(disk: &dyn Disk, group: GroupId) -> View {
 
 fn load_truncation(disk: &dyn Disk, group: GroupId) -> Option<u64> {
     disk.value(region_of(group), KEY_TRUNCATION)
-        .map(|value| number(Some(value)))
+        .map(|value| decode_u64(Some(value)))
         .filter(|from_index| *from_index != NO_TRUNCATION)
 }
 
-fn number(value: Option<Vec<u8>>) -> u64 {
+fn decode_u64(value: Option<Vec<u8>>) -> u64 {
     let bytes = value.and_then(|value| value.try_into().ok());
     bytes.map_or(0, u64::from_le_bytes)
 }

@@ -82,7 +82,7 @@ pub(super) struct Shared {
     has_work: Condvar,
     has_capacity: Condvar,
     stopped: Condvar,
-    fatal: FatalHandler,
+    on_fatal: FatalHandler,
 }
 
 impl Shared {
@@ -90,7 +90,7 @@ impl Shared {
         disk: Box<dyn Disk>,
         space: Arc<DiskSpace>,
         views: BTreeMap<GroupId, View>,
-        fatal: FatalHandler,
+        on_fatal: FatalHandler,
     ) -> Self {
         let inner = Mutex::new(Inner {
             views,
@@ -108,7 +108,7 @@ impl Shared {
             has_work,
             has_capacity,
             stopped,
-            fatal,
+            on_fatal,
         }
     }
 
@@ -174,7 +174,7 @@ impl Shared {
         inner.stopping || inner.failure.is_some()
     }
 
-    pub(super) fn not_failed(&self) -> Result<(), LogError> {
+    pub(super) fn check_not_failed(&self) -> Result<(), LogError> {
         let failure = self.inner.lock().failure.clone();
         failure.map_or(Ok(()), |reason| Err(LogError::Failed(reason)))
     }
@@ -206,7 +206,7 @@ impl Shared {
             reason,
             "the Raft log failed: no more writes are acknowledged, and the node must stop"
         );
-        (self.fatal)(reason);
+        (self.on_fatal)(reason);
         for request in waiting {
             (request.callback)(Err(LogError::Failed(reason.to_owned())));
         }
@@ -259,7 +259,7 @@ impl Shared {
         let mut inner = self.inner.lock();
         for (group, end, truncations) in flushed {
             if let Some(view) = inner.views.get_mut(&group) {
-                view.durable_below(end, truncations);
+                view.mark_durable_below(end, truncations);
             }
         }
     }

@@ -50,12 +50,12 @@ pub struct LogOptions {
     /// Shared disk space monitor. Overrides `reserve_bytes`, `probe` and `probe_interval`.
     pub space: Option<Arc<DiskSpace>>,
     /// Called once, with the reason, when a write or sync failed: ends the process with exit code 1 in production.
-    pub fatal: FatalHandler,
+    pub on_fatal: FatalHandler,
 }
 
 impl LogOptions {
     /// The defaults for a directory: 64 MiB reserve, files of 32 MiB, purge beyond 256 MiB.
-    pub fn new(dir: impl Into<PathBuf>, fatal: FatalHandler) -> Self {
+    pub fn new(dir: impl Into<PathBuf>, on_fatal: FatalHandler) -> Self {
         Self {
             dir: dir.into(),
             reserve_bytes: 64 << 20,
@@ -64,7 +64,7 @@ impl LogOptions {
             probe: None,
             probe_interval: PROBE_INTERVAL,
             space: None,
-            fatal,
+            on_fatal,
         }
     }
 }
@@ -128,16 +128,21 @@ impl Log {
     /// Opens the log on a custom file system, for tests.
     pub(super) fn open_on<F: FileSystem + 'static>(
         options: &LogOptions,
-        files: &Arc<F>,
+        file_system: &Arc<F>,
     ) -> Result<Self, OpenError> {
         let sizes = Sizes {
             file_bytes: options.file_bytes,
             purge_bytes: options.purge_bytes,
         };
         let space = options.space();
-        let recovered = open::recover(&options.dir, sizes, files, &space)?;
-        let fatal = Arc::clone(&options.fatal);
-        let shared = Arc::new(Shared::new(recovered.disk, space, recovered.views, fatal));
+        let recovered = open::recover(&options.dir, sizes, file_system, &space)?;
+        let on_fatal = Arc::clone(&options.on_fatal);
+        let shared = Arc::new(Shared::new(
+            recovered.disk,
+            space,
+            recovered.views,
+            on_fatal,
+        ));
         let purge_requests = Arc::new(Mutex::new(Vec::new()));
 
         let writer = Writer::new(
@@ -205,7 +210,7 @@ impl Drop for Log {
             }
         }
 
-        if self.shared.not_failed().is_err() {
+        if self.shared.check_not_failed().is_err() {
             // Closing the engine would sync, and a sync after a failed one cannot be trusted.
             let _forgotten = std::mem::ManuallyDrop::new(Arc::clone(&self.shared));
         }
@@ -232,7 +237,7 @@ fn clean_up_until_stopped(
         }
 
         let mut marker_guard = marker.lock();
-        if shared.not_failed().is_err() {
+        if shared.check_not_failed().is_err() {
             return;
         }
         match shared.disk.clean_up() {
@@ -250,7 +255,7 @@ fn clean_up_until_stopped(
         }
         drop(marker_guard);
 
-        names::size(shared.disk.size_bytes());
+        names::record_size(shared.disk.size_bytes());
         shared.wait_for_stop(CLEANUP_INTERVAL);
     }
 }
@@ -342,7 +347,7 @@ impl GroupLog for Log {
     }
 
     fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
-        self.shared.not_failed()?;
+        self.shared.check_not_failed()?;
         if self.shared.space.admits(purpose) {
             Ok(())
         } else {
@@ -356,7 +361,7 @@ impl GroupLog for Log {
 
     fn rewrite(&self) -> Result<(), LogError> {
         let mut marker = self.rewrite_marker.lock();
-        self.shared.not_failed()?;
+        self.shared.check_not_failed()?;
         if !self.shared.space.has_spare(self.size_bytes()) {
             return Err(LogError::Full);
         }

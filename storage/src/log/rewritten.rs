@@ -57,7 +57,7 @@ impl RewriteMarker {
         let path = self.engine_dir.join(name);
         let size = fs::metadata(&path).map(|metadata| metadata.len());
         let is_replaced = || {
-            self.last()
+            self.last_file_name()
                 .is_ok_and(|last| last.is_some_and(|last| last > *name))
         };
         match size {
@@ -78,7 +78,7 @@ impl RewriteMarker {
 
     /// Records the current length. The data must already be synced.
     pub(super) fn record(&mut self) -> io::Result<()> {
-        let Some(name) = self.last()? else {
+        let Some(name) = self.last_file_name()? else {
             return Ok(());
         };
         let bytes = used_length(&self.engine_dir.join(&name))?;
@@ -102,7 +102,7 @@ impl RewriteMarker {
         Ok(())
     }
 
-    fn last(&self) -> io::Result<Option<String>> {
+    fn last_file_name(&self) -> io::Result<Option<String>> {
         let mut last = None;
         for file in fs::read_dir(&self.engine_dir)? {
             let name = file?.file_name().into_string().unwrap_or_default();

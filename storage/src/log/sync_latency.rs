@@ -52,7 +52,7 @@ struct Inner {
 
 struct InFlightSync {
     started_at: Instant,
-    limit: Duration,
+    slow_threshold: Duration,
     /// Time at which the sync was first seen overdue.
     overdue_since: Option<Instant>,
 }
@@ -62,8 +62,8 @@ struct SyncSample {
     started_at: Instant,
     ended_at: Instant,
     duration: Duration,
-    syncs: u32,
-    slow: bool,
+    sync_count: u32,
+    is_slow: bool,
 }
 
 impl SyncMonitor {
@@ -72,7 +72,7 @@ impl SyncMonitor {
         let extra = Duration::from_millis((bytes.saturating_mul(1000) / BYTES_PER_SECOND) as u64);
         self.0.lock().in_flight = Some(InFlightSync {
             started_at: now,
-            limit: SLOW + extra,
+            slow_threshold: SLOW + extra,
             overdue_since: None,
         });
     }
@@ -99,15 +99,15 @@ impl SyncMonitor {
 impl Inner {
     fn record(&mut self, sync: &InFlightSync, now: Instant) {
         let duration = now.saturating_duration_since(sync.started_at);
-        let slow = duration >= sync.limit;
+        let is_slow = duration >= sync.slow_threshold;
         if let Some(last) = self.recent.back_mut()
-            && !slow
-            && !last.slow
+            && !is_slow
+            && !last.is_slow
             && now.saturating_duration_since(last.started_at) < MERGE_WINDOW
         {
             last.ended_at = now;
             last.duration += duration;
-            last.syncs += 1;
+            last.sync_count += 1;
             return;
         }
 
@@ -115,10 +115,10 @@ impl Inner {
             started_at: sync.started_at,
             ended_at: now,
             duration,
-            syncs: 1,
-            slow,
+            sync_count: 1,
+            is_slow,
         });
-        if slow {
+        if is_slow {
             self.last_slow = Some(now);
         }
     }
@@ -147,7 +147,7 @@ impl Inner {
             is_persistent
         };
         if self.is_slow != was_slow {
-            names::disk_slow(self.is_slow, self.reported_latency(now));
+            names::record_disk_slow(self.is_slow, self.reported_latency(now));
         }
     }
 
@@ -155,7 +155,7 @@ impl Inner {
     fn overdue_sync(&mut self, now: Instant) -> Option<(Duration, bool)> {
         let sync = self.in_flight.as_mut()?;
         let age = now.saturating_duration_since(sync.started_at);
-        if age < sync.limit {
+        if age < sync.slow_threshold {
             return None;
         }
         let overdue_since = *sync.overdue_since.get_or_insert(now);
@@ -164,18 +164,18 @@ impl Inner {
     }
 
     fn is_persistently_slow(&self, overdue: Option<(Duration, bool)>, now: Instant) -> bool {
-        let slow = || self.recent.iter().filter(|sample| sample.slow);
-        let slow_time: Duration = slow().map(|sample| sample.duration).sum();
-        let fast = self.recent.iter().filter(|sample| !sample.slow);
-        let fast_time: Duration = fast.map(|sample| sample.duration).sum();
-        let current = overdue.map_or(Duration::ZERO, |(age, _)| age);
+        let slow_samples = || self.recent.iter().filter(|sample| sample.is_slow);
+        let slow_time: Duration = slow_samples().map(|sample| sample.duration).sum();
+        let fast_samples = self.recent.iter().filter(|sample| !sample.is_slow);
+        let fast_time: Duration = fast_samples.map(|sample| sample.duration).sum();
+        let overdue_time = overdue.map_or(Duration::ZERO, |(age, _)| age);
         let is_hung =
             overdue.is_some_and(|(age, is_confirmed)| is_confirmed && age >= HUNG_THRESHOLD);
-        let first_slow_at = slow().map(|sample| sample.started_at).min();
+        let first_slow_at = slow_samples().map(|sample| sample.started_at).min();
         let is_prolonged =
             first_slow_at.is_some_and(|at| now.saturating_duration_since(at) >= SLOW_FOR);
-        let is_frequent = slow().count() + usize::from(overdue.is_some()) >= SLOW_SYNCS;
-        let is_mostly_slow = slow_time + current >= fast_time.saturating_mul(SLOW_SHARE);
+        let is_frequent = slow_samples().count() + usize::from(overdue.is_some()) >= SLOW_SYNCS;
+        let is_mostly_slow = slow_time + overdue_time >= fast_time.saturating_mul(SLOW_SHARE);
         is_mostly_slow && (is_hung || (is_frequent && is_prolonged))
     }
 
@@ -193,17 +193,17 @@ impl Inner {
         let overdue = self
             .in_flight
             .as_ref()
-            .filter(|sync| age(sync) >= sync.limit);
+            .filter(|sync| age(sync) >= sync.slow_threshold);
         let samples = || {
             self.recent
                 .iter()
-                .filter(|sample| sample.slow || !only_slow)
+                .filter(|sample| sample.is_slow || !only_slow)
         };
-        let syncs: u32 = samples().map(|sample| sample.syncs).sum();
+        let sync_count: u32 = samples().map(|sample| sample.sync_count).sum();
         let duration: Duration = samples().map(|sample| sample.duration).sum();
         let total = duration + overdue.map(age).unwrap_or_default();
         total
-            .checked_div(syncs + u32::from(overdue.is_some()))
+            .checked_div(sync_count + u32::from(overdue.is_some()))
             .unwrap_or_default()
     }
 }

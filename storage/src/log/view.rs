@@ -64,7 +64,7 @@ impl View {
         entries: &[(u64, Bytes)],
     ) -> Result<(), LogError> {
         let last = self.range().end.checked_sub(1);
-        if let Some((index, last)) = gap(last, entries) {
+        if let Some((index, last)) = find_gap(last, entries) {
             return Err(LogError::Gap { group, index, last });
         }
         let Some((first, _)) = entries.first() else {
@@ -105,7 +105,7 @@ impl View {
     }
 
     /// Everything below `end` is on disk now, unless it was replaced since it was requested.
-    pub(super) fn durable_below(&mut self, end: u64, truncations: u64) {
+    pub(super) fn mark_durable_below(&mut self, end: u64, truncations: u64) {
         if truncations != self.truncations {
             return;
         }
@@ -155,7 +155,7 @@ fn bytes_of(entries: &BTreeMap<u64, Bytes>) -> usize {
 }
 
 /// The first index that does not follow the one before it, with that one.
-pub(crate) fn gap(last: Option<u64>, entries: &[(u64, Bytes)]) -> Option<(u64, u64)> {
+pub(crate) fn find_gap(last: Option<u64>, entries: &[(u64, Bytes)]) -> Option<(u64, u64)> {
     let mut last = last;
     for (index, _) in entries {
         match last {

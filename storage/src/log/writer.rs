@@ -97,7 +97,7 @@ impl Writer {
                 self.flush_number += 1;
                 crash::point("log.flush.durable");
                 self.note_high_water();
-                names::flushed(started_at.elapsed(), batch.entries, bytes as u64);
+                names::record_flush(started_at.elapsed(), batch.entry_count, bytes as u64);
                 self.acknowledge(pending);
                 crash::point("log.flush.told");
             },

@@ -25,8 +25,8 @@ struct Inner {
     is_holding: bool,
     injected_error: Option<ProposeError>,
     drops_responses: bool,
-    proposals: u64,
-    writes: u64,
+    proposal_count: u64,
+    write_count: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -136,12 +136,12 @@ impl MemoryLedger {
 
     /// Number of proposals, including rejected ones.
     pub fn proposals(&self) -> u64 {
-        self.0.lock().proposals
+        self.0.lock().proposal_count
     }
 
     /// Number of committed writes.
     pub fn writes(&self) -> u64 {
-        self.0.lock().writes
+        self.0.lock().write_count
     }
 }
 
@@ -156,7 +156,7 @@ impl Inner {
         }
 
         target.rows.apply(writes);
-        self.writes += writes.len() as u64;
+        self.write_count += writes.len() as u64;
         if self.drops_responses {
             Err(ProposeError::Unknown)
         } else {
@@ -164,7 +164,7 @@ impl Inner {
         }
     }
 
-    fn readable(&self, shard: ShardId, table: Table) -> Result<Option<&Rows>, ReadError> {
+    fn readable_rows(&self, shard: ShardId, table: Table) -> Result<Option<&Rows>, ReadError> {
         match self.shards.get(usize::from(shard.0)) {
             Some(shard) if shard.damaged => Err(ReadError::Damaged {
                 table,
@@ -191,7 +191,7 @@ impl Ledger for MemoryLedger {
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
         let mut inner = self.0.lock();
-        inner.proposals += 1;
+        inner.proposal_count += 1;
         if let Some(error) = inner.injected_error {
             return Receipt::ready(Err(error));
         }
@@ -213,7 +213,7 @@ impl Ledger for MemoryLedger {
         Ok(self
             .0
             .lock()
-            .readable(shard, table)?
+            .readable_rows(shard, table)?
             .and_then(|rows| rows.get(table, key)))
     }
 
@@ -226,7 +226,7 @@ impl Ledger for MemoryLedger {
         limit: usize,
     ) -> Result<Pairs, ReadError> {
         let inner = self.0.lock();
-        let rows = inner.readable(shard, table)?;
+        let rows = inner.readable_rows(shard, table)?;
         Ok(rows
             .map(|rows| rows.scan(table, prefix, after, limit))
             .unwrap_or_default())

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    log::{GroupId, GroupLog, LogError, Meta, SyncStats, WriteCallback, gap},
+    log::{GroupId, GroupLog, LogError, Meta, SyncStats, WriteCallback, find_gap},
     space::WritePurpose,
 };
 
@@ -135,7 +135,7 @@ impl GroupLog for MemoryLog {
 
     fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, callback: WriteCallback) {
         let last = self.range(group).end.checked_sub(1);
-        if let Some((index, last)) = gap(last, &entries) {
+        if let Some((index, last)) = find_gap(last, &entries) {
             return callback(Err(LogError::Gap { group, index, last }));
         }
         if self.0.lock().is_full {

@@ -100,25 +100,25 @@ impl MemoryNodes {
             None => state.owners.remove(&shard),
         };
         drop(state);
-        self.changed();
+        self.notify_change();
     }
 
     pub fn set_peer(&self, peer: Peer) {
         self.state.lock().peers.insert(peer.node, peer);
-        self.changed();
+        self.notify_change();
     }
 
     pub fn forget_peer(&self, peer: NodeId) {
         self.state.lock().peers.remove(&peer);
-        self.changed();
+        self.notify_change();
     }
 
     pub fn set_oldest_release(&self, release: Release) {
         self.state.lock().oldest_release = Some(release);
-        self.changed();
+        self.notify_change();
     }
 
-    fn changed(&self) {
+    fn notify_change(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 }

@@ -82,7 +82,7 @@ impl MemoryState {
         }
     }
 
-    fn readable<T: Default>(
+    fn with_rows<T: Default>(
         &self,
         shard: ShardId,
         table: Table,
@@ -104,7 +104,7 @@ impl MemoryState {
 
 impl State for MemoryState {
     fn get(&self, shard: ShardId, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.readable(shard, table, |rows| rows.get(table, key))
+        self.with_rows(shard, table, |rows| rows.get(table, key))
     }
 
     fn scan(
@@ -115,7 +115,7 @@ impl State for MemoryState {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Pairs, ReadError> {
-        self.readable(shard, table, |rows| rows.scan(table, prefix, after, limit))
+        self.with_rows(shard, table, |rows| rows.scan(table, prefix, after, limit))
     }
 
     fn apply(
@@ -154,7 +154,7 @@ impl State for MemoryState {
         let bytes = self.with_intact_shard(shard, |state| {
             let mut writer = snapshot::Writer::begin(Vec::new(), shard, &state.mark())?;
             for (table, key, value) in state.rows.iter() {
-                writer.row(table as u8, key, value)?;
+                writer.write_row(table as u8, key, value)?;
             }
             writer.finish().map(|(bytes, _)| bytes)
         })?;

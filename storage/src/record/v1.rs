@@ -80,7 +80,7 @@ impl From<Session1> for Session {
             epoch: old.epoch,
             kind: old.kind,
             protocol: old.protocol,
-            clean: old.clean,
+            clean_start: old.clean,
             expiry: old.expiry,
             durable: old.durable,
             will: old.will,

@@ -19,7 +19,9 @@ fn golden_sample_of_a_snapshot() {
         meta: b"meta".to_vec(),
     };
     let mut writer = Writer::begin(Vec::new(), ShardId(3), &mark).expect("written");
-    writer.row(table as u8, b"key", b"value").expect("written");
+    writer
+        .write_row(table as u8, b"key", b"value")
+        .expect("written");
     let (bytes, _) = writer.finish().expect("written");
     assert_eq!(hex::encode(&bytes), SAMPLE);
     let mut rows = Vec::new();

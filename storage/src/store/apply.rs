@@ -6,7 +6,7 @@ use umbel_core::ids::ShardId;
 
 use super::{
     progress::{Intent, Progress, Touched},
-    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split},
+    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split_row_key},
     shard::Applied,
 };
 use crate::{
@@ -55,9 +55,9 @@ pub(super) fn apply(
             meta: meta.to_vec(),
             index_before: previous.0,
             meta_before: previous.1.clone(),
-            more: has_more,
-            others: untouched_digest.0,
-            touched: chunk.iter().map(touched).collect(),
+            has_more,
+            untouched_digest: untouched_digest.0,
+            touched_rows: chunk.iter().map(touched).collect(),
         };
 
         put_progress(rows, shard, &Progress::Intent(intent))?;
@@ -132,7 +132,7 @@ fn changes<'a>(
             continue;
         }
 
-        let (table, key) = split(row_key);
+        let (table, key) = split_row_key(row_key);
         let old_hash = old.as_ref().map(|old| digest::hash_row(table, key, old));
         if let Some(pinned) = &mut applied.pinned {
             pinned.save(row_key, old);
@@ -153,11 +153,11 @@ fn changes<'a>(
 fn touched(change: &Change<'_>) -> Touched {
     // Strip the shard prefix, which the progress record's key already has.
     let key = change.row_key.get(2..).unwrap_or_default().to_vec();
-    let after = change.new_row.as_ref().map(|(_, hash)| *hash);
+    let new_hash = change.new_row.as_ref().map(|(_, hash)| *hash);
     Touched {
         key,
-        before: change.old_hash,
-        after,
+        old_hash: change.old_hash,
+        new_hash,
     }
 }
 
@@ -173,6 +173,6 @@ fn write(rows: &Rows, applied: &mut Applied, change: Change<'_>) -> Result<(), R
         Some((value, _)) => rows.put(row_key, value)?,
         None => rows.remove(row_key)?,
     }
-    applied.replaced(row_key, old_hash, hash);
+    applied.update_digests(row_key, old_hash, hash);
     Ok(())
 }

@@ -10,7 +10,7 @@ use umbel_core::ids::ShardId;
 use super::{
     StateStore,
     apply::{self, Plan},
-    rows::{Row, RowError, Rows, row_key, split},
+    rows::{Row, RowError, Rows, row_key, split_row_key},
     shard::{Applied, Shard},
 };
 use crate::{
@@ -184,13 +184,13 @@ impl StateStore {
         }
 
         crash::point("state.apply.before");
-        let _storing = self.shard(id)?.storing.lock();
+        let _write_guard = self.shard(id)?.write_lock.lock();
         let changed = self.with_rows(id, |rows| {
             self.ensure_not_behind(id)?;
             apply::apply(rows, id, applied, index, meta, plan)
         })?;
         crash::point("state.apply.after");
-        names::applied(changed);
+        names::count_applied(changed);
         Ok(())
     }
 
@@ -228,7 +228,7 @@ impl StateStore {
 
         let mut digest = applied.mark.digest;
         for (row_key, value) in &buffer.rows {
-            let (table, key) = split(row_key);
+            let (table, key) = split_row_key(row_key);
             let hash = |value: &Vec<u8>| digest::hash_row(table, key, value);
             let stored = self.with_rows(id, |rows| rows.get(row_key))?;
             digest = stored.iter().map(hash).fold(digest, Digest::minus);

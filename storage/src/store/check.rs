@@ -4,7 +4,7 @@ use umbel_core::ids::ShardId;
 
 use super::{
     progress::{Intent, IntentVerifier, Progress},
-    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split},
+    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split_row_key},
 };
 use crate::{digest, state::AppliedMark};
 
@@ -28,9 +28,9 @@ pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<AppliedMark, RowError
     };
 
     let mut verifier = IntentVerifier::new(intent);
-    each_row(rows, shard, |key, value| {
-        let (table, row) = split(key);
-        verifier.row(
+    for_each_row(rows, shard, |key, value| {
+        let (table, row) = split_row_key(key);
+        verifier.add_row(
             key.get(2..).unwrap_or_default(),
             digest::hash_row(table, row, value),
         );
@@ -40,7 +40,7 @@ pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<AppliedMark, RowError
 }
 
 /// Calls `visit` with the full key and the value of every row except the progress record.
-pub(super) fn each_row(
+pub(super) fn for_each_row(
     rows: &Rows,
     shard: ShardId,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,

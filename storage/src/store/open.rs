@@ -42,7 +42,7 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
         to_state_error(error)
     };
 
-    permissions::dir(&options.dir).map_err(record_error)?;
+    permissions::create_private_dir(&options.dir).map_err(record_error)?;
     let snapshots = Snapshots::open(options.dir.join("snapshots")).map_err(record_error)?;
     if let Err(error) = remove_spare(&options.dir) {
         tracing::warn!(%error, "cannot delete the unused copy of the state store");
@@ -69,7 +69,7 @@ pub(super) fn open_rows(
         Err(OpenRowsError::Broken(reason)) => reason,
     };
 
-    let moved_to = set_aside(&options.dir, &dir).map_err(to_state_error)?;
+    let moved_to = move_damaged_store(&options.dir, &dir).map_err(to_state_error)?;
     tracing::error!(
         reason,
         aside = %moved_to.display(),
@@ -163,7 +163,7 @@ pub(super) fn is_in_use(reason: &str) -> bool {
     reason.contains("could not acquire lock")
 }
 
-pub(super) fn set_aside(state_dir: &Path, dir: &Path) -> io::Result<PathBuf> {
+pub(super) fn move_damaged_store(state_dir: &Path, dir: &Path) -> io::Result<PathBuf> {
     let mut numbers: Vec<u32> = Vec::new();
     for file in fs::read_dir(state_dir)? {
         let name = file?.file_name();

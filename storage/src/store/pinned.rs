@@ -10,7 +10,7 @@ use umbel_core::ids::ShardId;
 
 use super::{
     StateStore,
-    rows::{PROGRESS_TABLE, Row, RowError, row_key, split},
+    rows::{PROGRESS_TABLE, Row, RowError, row_key, split_row_key},
     snapshots::{SYNC_BYTES, to_state_error},
 };
 use crate::{
@@ -25,16 +25,16 @@ const PAGE: usize = 64;
 #[derive(Debug)]
 pub(super) struct Pinned {
     /// The last key that was read.
-    after: Vec<u8>,
+    last_key: Vec<u8>,
     /// The pinned values of the unread rows that have changed. `None` for a row that did not exist.
-    saved: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    old_values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 impl Pinned {
     /// Must be called before a row changes.
     pub(super) fn save(&mut self, row_key: &[u8], old: Option<Vec<u8>>) {
-        if row_key > self.after.as_slice() {
-            self.saved.entry(row_key.to_vec()).or_insert(old);
+        if row_key > self.last_key.as_slice() {
+            self.old_values.entry(row_key.to_vec()).or_insert(old);
         }
     }
 
@@ -42,10 +42,12 @@ impl Pinned {
     fn restore(&mut self, page: Vec<Row>) -> Vec<Row> {
         let mut rows_after_page = BTreeMap::new();
         if let Some((last_key, _)) = page.last() {
-            self.after.clone_from(last_key);
-            rows_after_page = self.saved.split_off(&[last_key.as_slice(), &[0]].concat());
+            self.last_key.clone_from(last_key);
+            rows_after_page = self
+                .old_values
+                .split_off(&[last_key.as_slice(), &[0]].concat());
         }
-        let mut rows = std::mem::replace(&mut self.saved, rows_after_page);
+        let mut rows = std::mem::replace(&mut self.old_values, rows_after_page);
         for (key, value) in page {
             rows.entry(key).or_insert(Some(value));
         }
@@ -62,7 +64,7 @@ impl StateStore {
         id: ShardId,
         on_pinned: impl FnOnce(),
     ) -> Result<Snapshot, StateError> {
-        let _snapshotting = self.shard(id)?.snapshot_lock.lock();
+        let _snapshot_guard = self.shard(id)?.snapshot_lock.lock();
         let shard = self.intact_shard(id)?;
         let mut applied = shard.applied.lock();
         self.flush_shard(id, &mut applied)?;
@@ -78,8 +80,8 @@ impl StateStore {
         }
 
         applied.pinned = Some(Pinned {
-            after: row_key(id, PROGRESS_TABLE, &[]),
-            saved: BTreeMap::new(),
+            last_key: row_key(id, PROGRESS_TABLE, &[]),
+            old_values: BTreeMap::new(),
         });
         drop(applied);
         on_pinned();
@@ -101,27 +103,29 @@ impl StateStore {
         let mut writer = snapshot::Writer::begin(out, id, mark).map_err(to_state_error)?;
 
         let mut is_last = false;
-        let mut unsynced = 0;
+        let mut unsynced_bytes = 0;
         while !is_last {
             let mut applied = self.intact_shard(id)?.applied.lock();
             let page = self.with_rows(id, |rows| {
                 self.ensure_not_behind(id)?;
                 // The pin is lost when the store is opened again after a full disk.
                 let pinned = applied.pinned.as_mut().ok_or(RowError::Full)?;
-                let page = rows.scan(&id.0.to_be_bytes(), Some(&pinned.after), PAGE)?;
+                let page = rows.scan(&id.0.to_be_bytes(), Some(&pinned.last_key), PAGE)?;
                 is_last = page.is_empty();
                 Ok(pinned.restore(page))
             })?;
             MutexGuard::unlock_fair(applied);
 
             for (key, value) in &page {
-                let (table, row) = split(key);
-                writer.row(table, row, value).map_err(to_state_error)?;
-                unsynced += (key.len() + value.len()) as u64;
+                let (table, row) = split_row_key(key);
+                writer
+                    .write_row(table, row, value)
+                    .map_err(to_state_error)?;
+                unsynced_bytes += (key.len() + value.len()) as u64;
             }
-            if unsynced >= SYNC_BYTES {
+            if unsynced_bytes >= SYNC_BYTES {
                 file.sync_data().map_err(to_state_error)?;
-                unsynced = 0;
+                unsynced_bytes = 0;
             }
         }
 

@@ -33,11 +33,14 @@ pub(super) struct Intent {
     pub(super) index_before: u64,
     pub(super) meta_before: Vec<u8>,
     /// More rows of the same entry follow with an intent of their own.
-    pub(super) more: bool,
+    #[serde(rename = "more")]
+    pub(super) has_more: bool,
     /// Digest of the rows that do not change.
-    pub(super) others: u128,
+    #[serde(rename = "others")]
+    pub(super) untouched_digest: u128,
     /// The rows that change, by table and key.
-    pub(super) touched: Vec<Touched>,
+    #[serde(rename = "touched")]
+    pub(super) touched_rows: Vec<Touched>,
 }
 
 /// A row that changes. `None` is no row.
@@ -45,8 +48,10 @@ pub(super) struct Intent {
 pub(super) struct Touched {
     /// Table number and key.
     pub(super) key: Vec<u8>,
-    pub(super) before: Option<u128>,
-    pub(super) after: Option<u128>,
+    #[serde(rename = "before")]
+    pub(super) old_hash: Option<u128>,
+    #[serde(rename = "after")]
+    pub(super) new_hash: Option<u128>,
 }
 
 impl Progress {
@@ -71,7 +76,7 @@ pub(super) struct IntentVerifier {
 impl IntentVerifier {
     pub(super) fn new(intent: Intent) -> Self {
         let hashes = intent
-            .touched
+            .touched_rows
             .iter()
             .map(|row| (row.key.clone(), None))
             .collect();
@@ -83,7 +88,7 @@ impl IntentVerifier {
     }
 
     /// Adds a row. `key` includes the table number.
-    pub(super) fn row(&mut self, key: &[u8], hash: u128) {
+    pub(super) fn add_row(&mut self, key: &[u8], hash: u128) {
         match self.hashes.get_mut(key) {
             Some(slot) => *slot = Some(hash),
             None => self.untouched_digest = self.untouched_digest.plus(hash),
@@ -92,7 +97,7 @@ impl IntentVerifier {
 
     /// Returns the applied position if the rows match the intent.
     pub(super) fn finish(self) -> Result<AppliedMark, String> {
-        if self.untouched_digest.0 != self.intent.others {
+        if self.untouched_digest.0 != self.intent.untouched_digest {
             return Err(
                 "rows are missing, stale or from another store: the digest does not match"
                     .to_owned(),
@@ -100,12 +105,17 @@ impl IntentVerifier {
         }
 
         let mut is_complete = true;
-        for Touched { key, before, after } in &self.intent.touched {
+        for Touched {
+            key,
+            old_hash,
+            new_hash,
+        } in &self.intent.touched_rows
+        {
             let hash = self.hashes.get(key).copied().flatten();
-            if hash != *before && hash != *after {
+            if hash != *old_hash && hash != *new_hash {
                 return Err("a row of the last batch is neither old nor new".to_owned());
             }
-            is_complete &= hash == *after;
+            is_complete &= hash == *new_hash;
         }
 
         let digest = self
@@ -118,7 +128,7 @@ impl IntentVerifier {
             meta,
             index_before,
             meta_before,
-            more: has_more,
+            has_more,
             ..
         } = self.intent;
         Ok(if is_complete && !has_more {
@@ -144,7 +154,7 @@ pub(super) fn empty_intent(mark: &AppliedMark) -> Intent {
         meta: mark.meta.clone(),
         index_before: mark.index,
         meta_before: mark.meta.clone(),
-        others: mark.digest.0,
+        untouched_digest: mark.digest.0,
         ..Intent::default()
     }
 }
@@ -160,12 +170,12 @@ mod tests {
             meta: b"m".to_vec(),
             index_before: 6,
             meta_before: vec![],
-            more: false,
-            others: 3,
-            touched: vec![Touched {
+            has_more: false,
+            untouched_digest: 3,
+            touched_rows: vec![Touched {
                 key: b"\x01k".to_vec(),
-                before: None,
-                after: Some(9),
+                old_hash: None,
+                new_hash: Some(9),
             }],
         };
         let bytes = Progress::Intent(intent.clone()).encode().expect("small");
@@ -182,17 +192,17 @@ mod tests {
         let mut proof = IntentVerifier::new(Intent {
             index: 7,
             index_before: 6,
-            others: 3,
-            touched: vec![Touched {
+            untouched_digest: 3,
+            touched_rows: vec![Touched {
                 key: key.clone(),
-                before: Some(5),
-                after: Some(9),
+                old_hash: Some(5),
+                new_hash: Some(9),
             }],
             ..Intent::default()
         });
-        proof.row(b"\x01other", others);
+        proof.add_row(b"\x01other", others);
         if let Some(hash) = found {
-            proof.row(&key, hash);
+            proof.add_row(&key, hash);
         }
         proof.finish()
     }

@@ -10,7 +10,7 @@ use umbel_core::ids::ShardId;
 
 use super::{
     StateStore,
-    open::{Checked, is_in_use, open_rows, set_aside},
+    open::{Checked, is_in_use, move_damaged_store, open_rows},
     rewrite::Directories,
     shard::Shard,
 };
@@ -43,7 +43,7 @@ impl StateStore {
         };
 
         drop(rows.take());
-        match self.open_unlocked() {
+        match self.open_when_unlocked() {
             Ok((reopened, recovered)) => {
                 *rows = Some(reopened);
                 drop(rows);
@@ -56,7 +56,7 @@ impl StateStore {
         }
     }
 
-    fn open_unlocked(&self) -> Result<Checked, StateError> {
+    fn open_when_unlocked(&self) -> Result<Checked, StateError> {
         let mut waited = Duration::ZERO;
         loop {
             match open_rows(&self.options, &self.space) {
@@ -65,7 +65,7 @@ impl StateStore {
                         // A thread of the old store is stuck forever on the rejected write and
                         // keeps its files locked.
                         let moved_to = Directories::find(&self.options.dir)
-                            .and_then(|dirs| set_aside(&self.options.dir, &dirs.active))
+                            .and_then(|dirs| move_damaged_store(&self.options.dir, &dirs.active))
                             .map_err(|error| StateError::Io(error.to_string()))?;
                         tracing::warn!(
                             "the state store is still locked: rebuilding it from snapshots and the Raft log"
@@ -102,7 +102,7 @@ impl StateStore {
             lagging_shards.push(self.id_at(index));
         }
 
-        names::damaged(self.damaged().len());
+        names::record_damaged(self.damaged().len());
         tracing::info!(
             behind = lagging_shards.len(),
             "reopened the state store after a full disk"

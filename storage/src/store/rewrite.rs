@@ -79,7 +79,7 @@ fn failure(detail: &str) -> RowError {
 
 impl StateStore {
     pub(super) fn rewrite_rows(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
-        let _rewriting = self.rewrite_lock.lock();
+        let _rewrite_guard = self.rewrite_lock.lock();
         let state_dir = &self.options.dir;
         remove_spare(state_dir).map_err(to_state_error)?;
         self.snapshots.remove_abandoned().map_err(to_state_error)?;

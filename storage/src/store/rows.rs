@@ -95,7 +95,7 @@ pub(super) fn row_key(shard: ShardId, table: u8, key: &[u8]) -> Vec<u8> {
 }
 
 /// Table and key of a whole key.
-pub(super) fn split(row_key: &[u8]) -> (u8, &[u8]) {
+pub(super) fn split_row_key(row_key: &[u8]) -> (u8, &[u8]) {
     match row_key {
         [_, _, table, key @ ..] => (*table, key),
         _ => (PROGRESS_TABLE, &[]),
@@ -413,7 +413,7 @@ fn flush(db: &sled::Db) -> sled::Result<usize> {
 
 fn verify_row<'a>(row_key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], RowError> {
     codec::verify_checksum(row_key, stored).map_err(|error| {
-        let (table, key) = split(row_key);
+        let (table, key) = split_row_key(row_key);
         let key = String::from_utf8_lossy(key).escape_debug().to_string();
         RowError::Record(format!("row {key} of table {table}: {error}"))
     })

@@ -11,8 +11,8 @@ use crate::state::{AppliedMark, Digest, Health};
 pub(super) struct Shard {
     /// Held while the shard changes.
     pub(super) applied: Mutex<Applied>,
-    /// Held only while one entry or the buffer is written. Locked after `applied`, before `switching`.
-    pub(super) storing: Mutex<()>,
+    /// Held only while one entry or the buffer is written. Locked after `applied`, before `switch_lock`.
+    pub(super) write_lock: Mutex<()>,
     /// Changes after the position in `applied`. Modified only under that lock.
     pub(super) buffer: RwLock<WriteBuffer>,
     /// Held while a snapshot is written or all rows are replaced. Locked before `applied`.
@@ -36,13 +36,13 @@ pub(super) struct Applied {
 #[derive(Debug, Default)]
 pub(super) struct ScrubPass {
     /// Whole key of the last row read.
-    pub(super) after: Vec<u8>,
-    pub(super) sum: Digest,
+    pub(super) last_key: Vec<u8>,
+    pub(super) digest: Digest,
 }
 
 impl Applied {
     /// Updates the digests for a changed row.
-    pub(super) fn replaced(
+    pub(super) fn update_digests(
         &mut self,
         row_key: &[u8],
         old_hash: Option<u128>,
@@ -56,9 +56,9 @@ impl Applied {
         if let Some(pass) = self
             .scrub_pass
             .as_mut()
-            .filter(|pass| row_key <= pass.after.as_slice())
+            .filter(|pass| row_key <= pass.last_key.as_slice())
         {
-            pass.sum = change(pass.sum);
+            pass.digest = change(pass.digest);
         }
     }
 

@@ -33,7 +33,7 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn open(dir: PathBuf) -> io::Result<Self> {
-        permissions::dir(&dir)?;
+        permissions::create_private_dir(&dir)?;
         for file in fs::read_dir(&dir)? {
             let path = file?.path();
             let extension = path.extension().unwrap_or_default();

@@ -125,7 +125,10 @@ async fn serve(
         &clock,
     )
     .await?;
-    engine.router.local().observe(Arc::clone(&clients) as _);
+    engine
+        .router
+        .local()
+        .attach_observer(Arc::clone(&clients) as _);
     engine.router.local().attach_change_consumers(clients);
     let _handler = engine.serve().await?;
     let drainer = Drainer {
@@ -145,7 +148,7 @@ async fn serve(
         engine,
         server,
     });
-    fleet.adopt_rollouts(Arc::default());
+    fleet.set_rollouts(Arc::default());
     fleet.run_executions().await;
     Ok(())
 }
@@ -169,7 +172,7 @@ fn init(node: NodeId, shards: u16) -> Init {
     Init {
         cluster: ClusterId(1),
         shards,
-        authority: ClusterCa {
+        ca: ClusterCa {
             certificate: vec![0],
             key: Secret::new(vec![0]),
         },

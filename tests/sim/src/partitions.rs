@@ -81,7 +81,7 @@ fn spread_false_gossip(world: &World) {
         .values()
         .filter_map(|machine| machine.process.node.get())
     {
-        node.member.meta.suspect_links(all.clone());
+        node.member.meta.set_suspect_links(all.clone());
     }
 }
 

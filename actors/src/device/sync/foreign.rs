@@ -53,11 +53,11 @@ impl CommandContext<'_> {
         let mut changes = SiteWrites::new(self.shard.rows(), link, now);
         let mut stored = changes.load(item)?;
         let is_leaving = changes.is_leaving(device)?;
-        stored.replica.observe(None, link.end, now);
+        stored.replica.observe(None, link.side, now);
 
         let is_unaware =
             !remote.has_seen(&stored.replica) || remote.survived_deletion(&stored.replica);
-        let was_moved = (stored.queued > 0 || is_leaving) && is_unaware;
+        let was_moved = (stored.queued_at > 0 || is_leaving) && is_unaware;
         let is_record = matches!(item, SyncItem::Device(_));
         if was_moved && (is_record || matches!(item, SyncItem::Shadow(..))) {
             let retracted = reconcile_moved(&stored.replica, remote, now);
@@ -78,7 +78,7 @@ impl CommandContext<'_> {
             )
         } else if matches!(item, SyncItem::Certificate(..) | SyncItem::Ban(_))
             && !stored.replica.has_seen(remote)
-            && changes.load(&SyncItem::Device(device.clone()))?.queued > 0
+            && changes.load(&SyncItem::Device(device.clone()))?.queued_at > 0
         {
             (ConflictReason::Moved, now)
         } else {
@@ -88,15 +88,15 @@ impl CommandContext<'_> {
         if let Some(lost_write) = remote.to_write().filter(|_| remote.exists()) {
             // Do not reveal the cloud's data to the site.
             let kept_write = ConflictingWrite {
-                end: SyncSide::Cloud,
+                side: SyncSide::Cloud,
                 at,
                 value: Some("{}".to_owned()),
             };
             let conflict = FieldConflict {
-                member: String::new(),
-                why: reason,
-                kept: kept_write,
-                lost: lost_write,
+                pointer: String::new(),
+                reason,
+                winner: kept_write,
+                loser: lost_write,
             };
             changes.log_conflicts(item, vec![conflict])?;
         }

@@ -46,7 +46,7 @@ fn author(job: &Job) -> Option<Author> {
     let (Job::Receive(link, _) | Job::Review(link) | Job::Show(link)) = job else {
         return None;
     };
-    let name = match link.end {
+    let name = match link.side {
         SyncSide::Cloud => link.site.as_str(),
         SyncSide::Site => "$cloud",
     };

@@ -172,7 +172,9 @@ async fn sorting_by_last_seen_uses_activity_that_no_record_has() {
         net.clock.advance(Duration::from_secs(1));
     }
     for node in 1..=3 {
-        net.router(node).local().touched(vec![(name(7).into(), 0)]);
+        net.router(node)
+            .local()
+            .record_activity(vec![(name(7).into(), 0)]);
     }
     let (router, sort) = (net.router(2), "-last_seen".parse().expect("an order"));
     let page = router.sorted_devices(Filter::default(), sort, None, 3);

@@ -69,17 +69,17 @@ async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
             is_first: true,
             is_last: true,
             connected: vec![(client("d"), epoch)],
-            opening: Vec::new(),
-            ended: Vec::new(),
+            connecting: Vec::new(),
+            disconnects: Vec::new(),
         };
         owner.serve(GATEWAY.node, FleetRequest::Resync(Box::new(part)))
     };
     assert!(
-        matches!(holds(older).await, FleetResponse::Resynced(resync) if resync.over.len() == 1)
+        matches!(holds(older).await, FleetResponse::Resynced(resync) if resync.stale_connections.len() == 1)
     );
     net.ledger.set_damaged(shard("d"), true);
     assert!(
-        matches!(holds(epoch).await, FleetResponse::Resynced(resync) if resync.over.is_empty())
+        matches!(holds(epoch).await, FleetResponse::Resynced(resync) if resync.stale_connections.is_empty())
     );
 }
 
@@ -104,9 +104,9 @@ async fn a_paginated_scan_returns_each_client_of_a_gateway_once() {
     let expected: Vec<_> = ids.iter().step_by(2).map(|id| client(id)).collect();
     let incarnation = shard.find(&expected[0]).expect("known").incarnation_id();
     for limit in [1, 5, 12, 13] {
-        let (mut clients, mut cursor) = shard.clients_of(incarnation, None, limit);
+        let (mut clients, mut cursor) = shard.clients_on_gateway(incarnation, None, limit);
         while let Some(after) = cursor {
-            let page = shard.clients_of(incarnation, Some(&after), limit);
+            let page = shard.clients_on_gateway(incarnation, Some(&after), limit);
             clients.extend(page.0);
             cursor = page.1;
         }
@@ -189,8 +189,8 @@ async fn a_new_owner_serves_a_device_before_it_has_loaded_the_shard() {
         is_first: true,
         is_last: true,
         connected: Vec::new(),
-        opening: Vec::new(),
-        ended: Vec::new(),
+        connecting: Vec::new(),
+        disconnects: Vec::new(),
     };
     let response = owner
         .serve(NodeId(2), FleetRequest::Resync(Box::new(list)))
@@ -208,7 +208,7 @@ async fn a_new_owner_serves_a_device_before_it_has_loaded_the_shard() {
     let update = request(Verb::Update, r#"{"state":{"reported":{"a":1}}}"#);
     net.router(2).shadow(&device("z"), update).await.unwrap();
     assert!(
-        owner.local().owned(&[id]).is_err(),
+        owner.local().require_owned_shards(&[id]).is_err(),
         "lists and counts are not served yet"
     );
 

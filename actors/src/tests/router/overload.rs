@@ -56,10 +56,10 @@ async fn agrees(net: &TestCluster, open: &[(String, SessionEpoch)], unsettled: &
         shard: of.id,
         term: of.term().expect("served"),
         boot: 1,
-        open: open
+        digest: open
             .map(|(id, epoch)| Digest::for_connection(&client(id), *epoch))
             .sum(),
-        unsettled: unsettled.iter().map(|id| client(id)).collect(),
+        excluded_clients: unsettled.iter().map(|id| client(id)).collect(),
     };
     let answer = owner.serve(NodeId(1), FleetRequest::Digest(Box::new(summary)));
     answer.await == FleetResponse::DigestMatches(DigestMatches(true))

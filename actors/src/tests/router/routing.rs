@@ -79,7 +79,7 @@ async fn the_owner_records_client_errors_from_other_nodes() {
         .expect("admitted");
     let refused = |words: &str| net.router(1).record_error(&client("d"), words.to_owned());
     let recorded = || {
-        let view = net.node(2).router.local().client(&client("d"));
+        let view = net.node(2).router.local().client_view(&client("d"));
         let error = view.ok().flatten()?.record.last_error.clone()?;
         Some(error.message)
     };
@@ -275,7 +275,9 @@ async fn a_full_deduplication_table_answers_retries_and_rejects_new_updates_unti
     let net = TestCluster::new(2).await;
     let common = Arc::clone(&net.router(2).0.fleet.common);
     let limit = common.config.request_ids_max;
-    common.request_ids.fetch_add(limit - 1, Ordering::Relaxed);
+    common
+        .request_id_count
+        .fetch_add(limit - 1, Ordering::Relaxed);
 
     net.lose_next("shadow", || {});
     assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
@@ -284,7 +286,7 @@ async fn a_full_deduplication_table_answers_retries_and_rejects_new_updates_unti
 
     net.clock.advance(WINDOW * 2);
     eventually("rows expire", || {
-        common.request_ids.load(Ordering::Relaxed) < limit
+        common.request_id_count.load(Ordering::Relaxed) < limit
     })
     .await;
     assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 2);
@@ -303,7 +305,7 @@ async fn one_shard_can_use_the_request_ids_of_the_whole_node() {
 
     net.clock.advance(WINDOW * 2);
     eventually("rows expire", || {
-        fleet.common.request_ids.load(Ordering::Relaxed) == 0
+        fleet.common.request_id_count.load(Ordering::Relaxed) == 0
     })
     .await;
 }
@@ -478,7 +480,10 @@ async fn site_counts_survive_owner_changes() {
         net.set_owner(ShardId(2), Some(owner));
         net.wait_until_served().await;
         for node in [1, 2] {
-            let counted = net.router(node).devices_at(vec!["hq".to_owned()]).await;
+            let counted = net
+                .router(node)
+                .count_devices_at_sites(vec!["hq".to_owned()])
+                .await;
             assert_eq!(counted, Ok(vec![20]), "asked at {node}");
         }
     }

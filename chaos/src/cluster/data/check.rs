@@ -99,13 +99,13 @@ pub(super) fn compare(
 
     let lost = lost.into_iter().map(|(key, Acknowledgment { at, node })| {
         let name = kind.name();
-        let earlier_faults = faults.partition_point(|fault| fault.until < *at);
+        let earlier_faults = faults.partition_point(|fault| fault.ended_at < *at);
         format!(
             "{name}: lost {key}, which node {node} acknowledged at {at:.3?}, after {earlier_faults} faults"
         )
     });
 
-    let end = faults.last().map(|fault| fault.until);
+    let end = faults.last().map(|fault| fault.ended_at);
     Finding {
         kind,
         acknowledged: writes.len(),
@@ -125,9 +125,10 @@ fn may_be_lost(kind: DataKind, write: &Acknowledgment, faults: &[FaultRecord]) -
 
     // `None` is any node: a client learns neither the shard owner nor the heir of a removed node.
     let mut holder = (kind != DataKind::Sample).then_some(write.node);
-    for fault in faults.iter().filter(|fault| write.at <= fault.until) {
+    for fault in faults.iter().filter(|fault| write.at <= fault.ended_at) {
         let is_hit = holder.is_none_or(|node| fault.victims.contains(&node));
-        let is_unsynced = kind != DataKind::Attachment && fault.at <= write.at + UNSYNCED_PERIOD;
+        let is_unsynced =
+            kind != DataKind::Attachment && fault.started_at <= write.at + UNSYNCED_PERIOD;
         match fault.kind {
             Kind::PowerCut if is_unsynced => return true,
             Kind::LoseNode | Kind::ReplaceVolumes if is_hit => return true,
@@ -144,14 +145,14 @@ mod tests {
 
     fn fault(kind: Kind, second: u64, victim: usize) -> FaultRecord {
         FaultRecord {
-            what: String::new(),
+            description: String::new(),
             kind,
             victims: vec![victim],
-            at: Duration::from_secs(second),
-            until: Duration::from_secs(second + 1),
-            healed: Duration::ZERO,
+            started_at: Duration::from_secs(second),
+            ended_at: Duration::from_secs(second + 1),
+            heal_time: Duration::ZERO,
             shards: Vec::new(),
-            changed: 0,
+            changed_shards: 0,
         }
     }
 

@@ -62,12 +62,14 @@ impl DataLoad {
         let spec = json!({ "type": "webhook", "url": webhook.url(), "streams": ["telemetry"] });
         let sink = json!({ "spec": spec });
         nodes
-            .change("PUT", "sinks/chaos", &sink, heal_timeout)
+            .request_with_retry("PUT", "sinks/chaos", &sink, heal_timeout)
             .await?;
 
         for n in 0..devices {
             let path = format!("devices/{}", writer::meter(n));
-            nodes.change("PUT", &path, &json!({}), heal_timeout).await?;
+            nodes
+                .request_with_retry("PUT", &path, &json!({}), heal_timeout)
+                .await?;
         }
         sleep(SINK_START_DELAY).await;
 
@@ -86,10 +88,10 @@ impl DataLoad {
 
     /// Takes the sink's destination down for some faults, because an empty spool cannot lose a
     /// record. The other faults interrupt deliveries.
-    pub(super) fn prepare_for(&self, n: usize, step: &Step) {
+    pub(super) fn prepare_for(&self, step_index: usize, step: &Step) {
         let needs_backlog = matches!(step.kind, Kind::ReplaceNode | Kind::Upgrade);
-        let is_down = needs_backlog || (n / FAULTS_PER_PHASE).is_multiple_of(2);
-        self.webhook.set_up(!is_down);
+        let is_down = needs_backlog || (step_index / FAULTS_PER_PHASE).is_multiple_of(2);
+        self.webhook.set_available(!is_down);
     }
 
     /// Checks each kind of data. The writers must have stopped.
@@ -98,7 +100,7 @@ impl DataLoad {
         nodes: &Nodes,
         faults: &[FaultRecord],
     ) -> Vec<Result<Finding>> {
-        self.webhook.set_up(true);
+        self.webhook.set_available(true);
         let reader = Reader { nodes, load: self };
         let mut findings = Vec::new();
 

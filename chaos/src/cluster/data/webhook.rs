@@ -65,7 +65,7 @@ impl Webhook {
         format!("http://{}/", self.address)
     }
 
-    pub(super) fn set_up(&self, is_up: bool) {
+    pub(super) fn set_available(&self, is_up: bool) {
         self.state().is_up = is_up;
     }
 

@@ -29,13 +29,13 @@ const FINAL_ATTEMPTS: u32 = 40;
 /// The `description` of a site after its second change.
 pub(super) const CHANGED: &str = "changed";
 
-pub(super) fn meter(n: u16) -> String {
-    format!("chaos-meter-{n}")
+pub(super) fn meter(index: u16) -> String {
+    format!("chaos-meter-{index}")
 }
 
 /// The key of a device's `n`th report, or of a site's `n`th change.
-pub(super) fn key(name: &str, n: impl std::fmt::Display) -> String {
-    format!("{name}#{n}")
+pub(super) fn key(name: &str, number: impl std::fmt::Display) -> String {
+    format!("{name}#{number}")
 }
 
 /// The content of an attachment. Every hundredth is larger than one chunk between nodes.
@@ -108,16 +108,16 @@ impl Writer {
     pub(super) async fn run(
         self,
         seed: u64,
-        n: u16,
+        index: u16,
         nodes: NodeHandles,
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
-        let mut rng = seeded_rng(seed, RngPurpose::Data(n));
+        let mut rng = seeded_rng(seed, RngPurpose::Data(index));
         let mut round = 0;
         let mut final_attempts = 0;
         loop {
             round += 1;
-            let node = nodes.any(&mut rng).await?;
+            let node = nodes.random_live_node(&mut rng).await?;
             let result = node
                 .run(Box::pin(self.clone().write(node.clone(), round)))
                 .await?;

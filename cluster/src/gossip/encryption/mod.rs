@@ -142,7 +142,7 @@ impl PacketCipher {
         self.packet_number = self.packet_number.checked_add(1)?;
         let header = PacketHeader {
             key_id: self.own_key.0,
-            cluster: tag(&self.cluster),
+            cluster: cluster_tag(&self.cluster),
             sender: self.node_id,
             instance: self.instance,
             number: self.packet_number,
@@ -150,7 +150,7 @@ impl PacketCipher {
         .bytes();
 
         let mut body = content.to_vec();
-        let aad = Aad::from(self.associated(&header));
+        let aad = Aad::from(self.associated_data(&header));
         self.own_key
             .1
             .seal_in_place_append_tag(nonce(self.packet_number), aad, &mut body)
@@ -172,14 +172,17 @@ impl PacketCipher {
         }
         let (header_bytes, body) = packet.split_at_mut(HEADER_BYTES);
         let header = PacketHeader::parse(header_bytes)?;
-        if header.cluster != tag(&self.cluster) {
+        if header.cluster != cluster_tag(&self.cluster) {
             return Err(PacketError::Cluster);
         }
 
-        let secret = self.keys.accepts(header.key_id).ok_or(PacketError::Key)?;
+        let secret = self
+            .keys
+            .secret_for(header.key_id)
+            .ok_or(PacketError::Key)?;
         let key = derive_key(&self.cluster, header.sender, header.instance, secret)
             .ok_or(PacketError::Key)?;
-        let aad = Aad::from(self.associated(header_bytes));
+        let aad = Aad::from(self.associated_data(header_bytes));
         let content = key
             .open_in_place(nonce(header.number), aad, body)
             .map_err(|_unspecified| PacketError::Forged)?;
@@ -188,11 +191,11 @@ impl PacketCipher {
         if header.sender == self.node_id {
             return Err(PacketError::Mirrored);
         }
-        self.remember(&header, now)?;
+        self.check_replay(&header, now)?;
         Ok((header.sender, header.instance.boot, content))
     }
 
-    fn remember(&mut self, header: &PacketHeader, now: Duration) -> Result<(), PacketError> {
+    fn check_replay(&mut self, header: &PacketHeader, now: Duration) -> Result<(), PacketError> {
         let new_sender = || Sender {
             instance: header.instance,
             window: ReplayWindow::default(),
@@ -223,7 +226,7 @@ impl PacketCipher {
         Ok(())
     }
 
-    fn associated(&self, header: &[u8]) -> Vec<u8> {
+    fn associated_data(&self, header: &[u8]) -> Vec<u8> {
         [header, self.cluster.as_bytes()].concat()
     }
 }
@@ -276,7 +279,7 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], PacketError>
 }
 
 /// Distinguishes clusters for metrics. Authentication uses the full ID.
-fn tag(cluster: &str) -> u32 {
+fn cluster_tag(cluster: &str) -> u32 {
     crc32fast::hash(cluster.as_bytes())
 }
 

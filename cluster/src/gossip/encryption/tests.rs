@@ -63,7 +63,7 @@ fn another_cluster_is_refused_even_under_the_same_key() {
     let mut packet = other.encrypt(b"hello").unwrap();
     assert_eq!(open(&mut two, &packet), Err(PacketError::Cluster));
     // A patched cluster tag still fails authentication.
-    packet[5..9].copy_from_slice(&tag(CLUSTER).to_be_bytes());
+    packet[5..9].copy_from_slice(&cluster_tag(CLUSTER).to_be_bytes());
     assert_eq!(open(&mut two, &packet), Err(PacketError::Forged));
 }
 

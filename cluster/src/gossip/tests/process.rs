@@ -18,8 +18,8 @@ async fn start_at(node: u64, seeds: Vec<String>, any: SocketAddr) -> Gossip {
             node: NodeId(node),
             boot: Boot(1),
             renewals: 0,
-            link: any,
-            gossip: any,
+            link_address: any,
+            gossip_address: any,
             roles: 1,
             zone: "a".to_owned(),
             version: [0, 1, 0],
@@ -96,5 +96,8 @@ async fn discovery_works_on_a_separate_port_and_address_changes_spread() {
     }
     let link: SocketAddr = "127.0.0.3:7".parse().unwrap();
     two.set_addresses(link, two.local_addr()).await;
-    until(&one, |m| m.iter().any(|m| m.alive && m.link == link)).await;
+    until(&one, |m| {
+        m.iter().any(|m| m.alive && m.link_address == link)
+    })
+    .await;
 }

@@ -12,8 +12,8 @@ fn identity() -> Identity {
         node: NodeId(1),
         boot: Boot(2),
         renewals: 3,
-        link: ([10, 0, 0, 1], 9).into(),
-        gossip: ([10, 0, 0, 1], 8).into(),
+        link_address: ([10, 0, 0, 1], 9).into(),
+        gossip_address: ([10, 0, 0, 1], 8).into(),
         roles: 7,
         zone: "z".to_owned(),
         version: [0, 2, 0],
@@ -32,7 +32,10 @@ fn packet_wire_format_is_stable() {
     let message = b"ab".to_vec();
     assert_golden(&Content::Member { boot: 2, message }, "0002026162");
     let (me, answer) = (identity(), true);
-    assert_golden(&Content::Hello { me, answer }, &format!("01{IDENTITY}01"));
+    assert_golden(
+        &Content::Hello { sender: me, answer },
+        &format!("01{IDENTITY}01"),
+    );
 }
 
 #[test]

@@ -218,7 +218,7 @@ impl DeliveryTask {
                 tokio::select! {
                     biased;
                     _ = broken.wait_for(|broken| *broken) => {},
-                    () = simulate_latency(&shared, route, sent_at) => drop(sender.send(result(node, outcome))),
+                    () = simulate_latency(&shared, route, sent_at) => drop(sender.send(outcome_to_result(node, outcome))),
                 }
                 drop(permit);
             };
@@ -242,10 +242,10 @@ async fn finish<F: FnOnce(Outcome)>(
     reply.send(outcome);
 }
 
-fn result(node: NodeId, outcome: Outcome) -> Result<Bytes, PeerError> {
+fn outcome_to_result(node: NodeId, outcome: Outcome) -> Result<Bytes, PeerError> {
     match outcome {
         Outcome::Done(body) => Ok(body),
-        Outcome::Refused(reason) => Err(PeerError::Refused { node, why: reason }),
+        Outcome::Refused(reason) => Err(PeerError::Refused { node, reason }),
         Outcome::Busy => Err(PeerError::Busy(node)),
         Outcome::Unknown => Err(PeerError::Unknown(node)),
     }

@@ -72,10 +72,10 @@ impl MemoryNet {
             gone_after: Duration::from_millis(600),
             gone_after_refused: Duration::from_millis(200),
         };
-        Self::with(Limits::default(), timing)
+        Self::with_config(Limits::default(), timing)
     }
 
-    pub fn with(limits: Limits, timing: Timing) -> Self {
+    pub fn with_config(limits: Limits, timing: Timing) -> Self {
         Self(Arc::new(Shared {
             net: Mutex::default(),
             route_changes: watch::Sender::new(()),
@@ -120,7 +120,7 @@ impl MemoryNet {
     /// Blocks traffic in one direction.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.change(|net| {
-            net.cuts.insert((from, to));
+            net.blocked_routes.insert((from, to));
         });
     }
 
@@ -134,19 +134,19 @@ impl MemoryNet {
                     .any(|group| group.contains(a) && group.contains(b))
             };
 
-            net.cuts.clear();
+            net.blocked_routes.clear();
             for from in &nodes {
                 let separated = nodes
                     .iter()
                     .filter(|to| *to != from && !in_same_group(from, to));
-                net.cuts.extend(separated.map(|to| (*from, *to)));
+                net.blocked_routes.extend(separated.map(|to| (*from, *to)));
             }
         });
     }
 
     /// Removes all cuts.
     pub fn heal(&self) {
-        self.change(|net| net.cuts.clear());
+        self.change(|net| net.blocked_routes.clear());
     }
 
     /// Sets the one-way latency of all routes.
@@ -177,7 +177,7 @@ impl MemoryNet {
 impl Shared {
     /// Updates the links and schedules timeouts for blocked routes.
     fn settle(self_arc: &Arc<Self>, net: &mut Net) {
-        for scheduled in net.settle(self_arc) {
+        for scheduled in net.update_links(self_arc) {
             let shared = Arc::downgrade(self_arc);
             drop(tokio::spawn(Self::fire_timeout(shared, scheduled)));
         }
@@ -216,11 +216,13 @@ impl MemoryTransport {
     fn line(&self, to: NodeId) -> Result<Arc<MemoryConnection>, PeerError> {
         let net = self.shared.net.lock();
         let is_stopped = *self.instance.stopped.borrow();
-        let connection = net.line(self.instance.node, to).filter(|_| !is_stopped);
+        let connection = net
+            .connection(self.instance.node, to)
+            .filter(|_| !is_stopped);
         connection.ok_or(PeerError::NotConnected(to))
     }
 
-    fn fits(&self, to: NodeId, body: &Bytes) -> Result<(), PeerError> {
+    fn check_size(&self, to: NodeId, body: &Bytes) -> Result<(), PeerError> {
         super::check_body_size(&self.shared.limits, to, body)
     }
 }
@@ -246,7 +248,7 @@ impl Transport for MemoryTransport {
         time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let queued = self
-            .fits(to, &body)
+            .check_size(to, &body)
             .and_then(|()| self.line(to))
             .and_then(|connection| connection.request(service, body, time_limit));
 
@@ -259,7 +261,7 @@ impl Transport for MemoryTransport {
     }
 
     fn notify(&self, to: NodeId, service: Service, body: Bytes) -> Result<(), PeerError> {
-        self.fits(to, &body)?;
+        self.check_size(to, &body)?;
         self.line(to)?.send_notification(service, body)
     }
 

@@ -21,7 +21,7 @@ pub(super) struct Net {
     /// All nodes ever started. This is every node's address book.
     pub(super) known_nodes: BTreeSet<NodeId>,
     /// Blocked routes.
-    pub(super) cuts: BTreeSet<Route>,
+    pub(super) blocked_routes: BTreeSet<Route>,
     /// Latency of routes that are not in `delays`.
     pub(super) delay: Duration,
     pub(super) delays: BTreeMap<Route, Duration>,
@@ -70,7 +70,7 @@ impl Default for Link {
 
 impl Link {
     /// Schedules a timeout unless it is already pending.
-    fn plan(
+    fn schedule_timeout(
         &mut self,
         route: Route,
         kind: TimeoutKind,
@@ -117,7 +117,7 @@ impl Net {
         for (_, link) in self
             .links
             .iter_mut()
-            .filter(|(route, _)| touches(route, node))
+            .filter(|(route, _)| has_endpoint(route, node))
         {
             link.break_off();
         }
@@ -125,7 +125,7 @@ impl Net {
 
     pub(super) fn forget(&mut self, node: NodeId) {
         self.known_nodes.remove(&node);
-        self.links.retain(|route, _| !touches(route, node));
+        self.links.retain(|route, _| !has_endpoint(route, node));
     }
 
     pub(super) fn instance(&self, node: NodeId) -> Option<Arc<NodeInstance>> {
@@ -133,23 +133,24 @@ impl Net {
     }
 
     /// The connection to a peer, if the link is up.
-    pub(super) fn line(&self, from: NodeId, to: NodeId) -> Option<Arc<MemoryConnection>> {
+    pub(super) fn connection(&self, from: NodeId, to: NodeId) -> Option<Arc<MemoryConnection>> {
         self.links.get(&(from, to))?.connection.clone()
     }
 
     /// The latency of a route, or `None` if it is cut.
     pub(super) fn latency(&self, route: Route) -> Option<Duration> {
         let delay = self.delays.get(&route).copied().unwrap_or(self.delay);
-        (!self.cuts.contains(&route)).then_some(delay)
+        (!self.blocked_routes.contains(&route)).then_some(delay)
     }
 
     /// Connects unblocked routes and returns the timeouts to schedule for the others.
-    pub(super) fn settle(&mut self, shared: &Arc<Shared>) -> Vec<ScheduledTimeout> {
+    pub(super) fn update_links(&mut self, shared: &Arc<Shared>) -> Vec<ScheduledTimeout> {
         let mut scheduled = Vec::new();
         for (from, instance) in &self.instances {
             for to in self.known_nodes.iter().filter(|to| *to != from) {
                 let route = (*from, *to);
-                let is_open = !self.cuts.contains(&route) && !self.cuts.contains(&(*to, *from));
+                let is_open = !self.blocked_routes.contains(&route)
+                    && !self.blocked_routes.contains(&(*to, *from));
                 let peer = self.instances.get(to);
                 let link = self.links.entry(route).or_default();
 
@@ -163,14 +164,18 @@ impl Net {
                         link.forget_plan();
                         None
                     },
-                    (Some(_), false) if link.connection.is_some() => {
-                        link.plan(route, TimeoutKind::Silent, shared.timing.silence_timeout)
-                    },
+                    (Some(_), false) if link.connection.is_some() => link.schedule_timeout(
+                        route,
+                        TimeoutKind::Silent,
+                        shared.timing.silence_timeout,
+                    ),
                     _ if link.reachability == Reachability::Gone => None,
-                    (None, true) => {
-                        link.plan(route, TimeoutKind::Gone, shared.timing.gone_after_refused)
-                    },
-                    _ => link.plan(route, TimeoutKind::Gone, shared.timing.gone_after),
+                    (None, true) => link.schedule_timeout(
+                        route,
+                        TimeoutKind::Gone,
+                        shared.timing.gone_after_refused,
+                    ),
+                    _ => link.schedule_timeout(route, TimeoutKind::Gone, shared.timing.gone_after),
                 });
             }
         }
@@ -217,6 +222,6 @@ impl Net {
     }
 }
 
-fn touches(route: &Route, node: NodeId) -> bool {
+fn has_endpoint(route: &Route, node: NodeId) -> bool {
     route.0 == node || route.1 == node
 }

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 use umbel_storage::nodes::Reachability;
 
 use super::{
-    super::suite::{A, B, Recorder, RecordingHandler, wait_for_reach},
+    super::suite::{A, B, Recorder, RecordingHandler, wait_for_reachability},
     *,
 };
 
@@ -38,7 +38,7 @@ async fn a_delay_is_paid_in_each_direction_and_keeps_the_order() {
 
 #[tokio::test(start_paused = true)]
 async fn a_partition_is_noticed_and_healed_at_the_times_of_the_net() {
-    let net = MemoryNet::with(Limits::default(), Timing::default());
+    let net = MemoryNet::with_config(Limits::default(), Timing::default());
     let (a, b, c) = (
         net.node(A, Boot(1)),
         net.node(B, Boot(1)),
@@ -46,17 +46,17 @@ async fn a_partition_is_noticed_and_healed_at_the_times_of_the_net() {
     );
     let began = Instant::now();
     net.partition(&[&[A], &[B, C]]);
-    wait_for_reach(&*a, B, Reachability::Unreachable).await;
+    wait_for_reachability(&*a, B, Reachability::Unreachable).await;
     assert!((ms(1200)..ms(1250)).contains(&began.elapsed()));
     for peer in [B, C] {
-        wait_for_reach(&*a, peer, Reachability::Gone).await;
+        wait_for_reachability(&*a, peer, Reachability::Gone).await;
     }
     assert!((ms(4200)..ms(4250)).contains(&began.elapsed()));
-    wait_for_reach(&*b, C, Reachability::Connected).await;
-    wait_for_reach(&*c, B, Reachability::Connected).await;
+    wait_for_reachability(&*b, C, Reachability::Connected).await;
+    wait_for_reachability(&*c, B, Reachability::Connected).await;
     net.heal();
     for (node, peer) in [(&a, B), (&b, A), (&c, A)] {
-        wait_for_reach(&**node, peer, Reachability::Connected).await;
+        wait_for_reachability(&**node, peer, Reachability::Connected).await;
     }
     assert!(began.elapsed() < ms(4250), "healed at once");
 }
@@ -66,12 +66,14 @@ async fn a_forgotten_node_leaves_all_address_books() {
     let net = MemoryNet::new();
     let a = net.node(A, Boot(1));
     net.node(B, Boot(1));
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     net.forget(B);
     assert!(a.peers().borrow().is_empty());
     net.node(B, Boot(2));
     assert_eq!(
-        wait_for_reach(&*a, B, Reachability::Connected).await.boot,
+        wait_for_reachability(&*a, B, Reachability::Connected)
+            .await
+            .boot,
         Some(Boot(2))
     );
 }

@@ -137,10 +137,10 @@ async fn accept_handshake(shared: &Shared, stream: Socket) -> Result<Accepted, R
         .ok_or_else(|| malformed("the peer does not use the cluster link protocol".to_owned()))?;
 
     let result = match Versions::peek(&packet)
-        .map(|peer_versions| shared.versions.common(peer_versions))
+        .map(|peer_versions| shared.versions.negotiate(peer_versions))
     {
         Some(Some(_)) => match Hello::decode(packet) {
-            Some(hello) => check(shared, &stream, &hello).map(|()| hello),
+            Some(hello) => validate_hello(shared, &stream, &hello).map(|()| hello),
             None => Err(malformed(
                 "the peer's hello message cannot be decoded".to_owned(),
             )),
@@ -161,7 +161,7 @@ async fn accept_handshake(shared: &Shared, stream: Socket) -> Result<Accepted, R
         Ok(hello) => Ok(Accepted::Node(stream, hello)),
         Err(rejection) => {
             let reply = Reply::Refused {
-                why: rejection.1.clone(),
+                reason: rejection.1.clone(),
                 is_removed: rejection.0 == RejectReason::Removed,
             };
             // Sending the reason is best effort.
@@ -173,7 +173,11 @@ async fn accept_handshake(shared: &Shared, stream: Socket) -> Result<Accepted, R
 }
 
 /// Checks the peer's cluster, identity and release, and that it dialed the right node.
-fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(), Rejection> {
+fn validate_hello(
+    shared: &Shared,
+    stream: &TlsStream<Socket>,
+    hello: &Hello,
+) -> Result<(), Rejection> {
     let reject_identity = |reason: String| Err(Rejection(RejectReason::Identity, reason));
     if hello.cluster != shared.cluster_id {
         let reason = format!(
@@ -209,7 +213,7 @@ fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(
         let reason = format!("node {} was removed from the cluster", hello.from);
         return Err(Rejection(RejectReason::Removed, reason));
     }
-    if let Some(reason) = shared.too_old(&hello.software) {
+    if let Some(reason) = shared.release_rejection(&hello.software) {
         return Err(Rejection(RejectReason::Version, reason));
     }
     Ok(())
@@ -228,7 +232,10 @@ async fn serve_on_work_runtime(shared: Arc<Shared>, mut stream: TlsStream<Socket
 /// [`crate::rollback_guard`] keeps it from voting.
 async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hello) {
     let hello_reply = Welcome {
-        version: shared.versions.common(hello.versions).unwrap_or_default(),
+        version: shared
+            .versions
+            .negotiate(hello.versions)
+            .unwrap_or_default(),
         boot: shared.boot,
         nonce: shared.nonce,
         window: u32::try_from(shared.limits.requests_max).unwrap_or(u32::MAX),
@@ -236,7 +243,7 @@ async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hell
     };
     let hello_reply = Reply::Welcome(hello_reply).encode();
 
-    let slot = InboundSlot::take(shared, hello.from, hello.lane).await;
+    let slot = InboundSlot::acquire(shared, hello.from, hello.lane).await;
     if shared.banned.read().contains(&hello.from) {
         return;
     }
@@ -270,11 +277,11 @@ impl Shared {
             | RejectReason::Rubbish
             | RejectReason::Timeout
             | RejectReason::Limit
-            | RejectReason::Turned => noise(address, &detail),
+            | RejectReason::Turned => log_open_failure(address, &detail),
         }
     }
 }
 
-fn noise(address: SocketAddr, reason: &str) {
+fn log_open_failure(address: SocketAddr, reason: &str) {
     debug!(%address, reason = reason, "a cluster connection failed to open");
 }

@@ -101,10 +101,10 @@ impl From<FrameError> for CloseReason {
 /// Keepalive mode of a connection.
 #[derive(Clone, Copy)]
 pub(super) enum Keepalive<'a> {
-    /// Pings at multiples of `every` after `since`, and fails after `missed_max` unanswered pings.
+    /// Pings at multiples of `interval` after `since`, and fails after `missed_max` unanswered pings.
     /// Misses are counted instead of timed, so a paused node reads its pending data first.
     Ping {
-        every: Duration,
+        interval: Duration,
         since: Instant,
         missed_max: u32,
         /// Scales `missed_max`.
@@ -117,7 +117,7 @@ pub(super) enum Keepalive<'a> {
         roused: &'a Notify,
     },
     /// Sends no pings, and checks for incoming data at this interval.
-    Listen { every: Duration },
+    Listen { interval: Duration },
 }
 
 impl Keepalive<'_> {
@@ -169,7 +169,7 @@ impl<'a> ConnectionIo<'a> {
             biased;
             end = self.read(reader, on_frame) => end,
             end = self.write(writer) => end,
-            () = self.watch(keepalive) => CloseReason::Silent,
+            () = self.run_keepalive(keepalive) => CloseReason::Silent,
         }
     }
 
@@ -229,7 +229,10 @@ impl<'a> ConnectionIo<'a> {
 
             let has_goaway = frames.iter().any(|frame| matches!(frame, Frame::Goaway(_)));
             self.meters.frames_out.increment(frames.len() as u64);
-            if let Err(error) = self.put(&mut writer, &mut frames, &mut buffer).await {
+            if let Err(error) = self
+                .write_frames(&mut writer, &mut frames, &mut buffer)
+                .await
+            {
                 return error.into();
             }
             if has_goaway {
@@ -239,7 +242,7 @@ impl<'a> ConnectionIo<'a> {
         }
     }
 
-    async fn put(
+    async fn write_frames(
         &self,
         writer: &mut (impl AsyncWrite + Unpin),
         frames: &mut Vec<Frame>,
@@ -277,15 +280,15 @@ impl<'a> ConnectionIo<'a> {
     }
 
     /// Returns when the keepalive times out.
-    async fn watch(&self, keepalive: Keepalive<'_>) {
+    async fn run_keepalive(&self, keepalive: Keepalive<'_>) {
         let now = Instant::now();
         let (interval, first_tick) = match keepalive {
             Keepalive::Ping {
-                every: interval,
+                interval,
                 since: origin,
                 ..
             } => (interval, next_multiple(origin, interval, now)),
-            Keepalive::Listen { every: interval } => (interval, now + interval),
+            Keepalive::Listen { interval } => (interval, now + interval),
         };
         let mut ticks = interval_at(first_tick, interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -350,12 +353,12 @@ impl Conn {
     }
 
     /// Closes the connection locally.
-    pub(super) fn cut(&self, reason: &'static str) {
+    pub(super) fn close(&self, reason: &'static str) {
         self.close_signal.send_replace(Some(reason));
     }
 
     /// Waits until the connection is closed locally.
-    pub(super) async fn wait_for_cut(&self) -> CloseReason {
+    pub(super) async fn wait_for_close(&self) -> CloseReason {
         let mut close_signal = self.close_signal.subscribe();
         let reason = match close_signal.wait_for(Option::is_some).await {
             Ok(reason) => *reason,

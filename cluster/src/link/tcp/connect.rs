@@ -44,7 +44,7 @@ impl DialError {
     }
 
     /// Returns the more informative error.
-    fn or(self, other: Self) -> Self {
+    fn most_severe(self, other: Self) -> Self {
         if other.rank() > self.rank() {
             other
         } else {
@@ -53,7 +53,7 @@ impl DialError {
     }
 
     /// Prefixes the message with the address.
-    fn at(self, address: impl fmt::Display) -> Self {
+    fn with_address(self, address: impl fmt::Display) -> Self {
         match self {
             Self::Refused(detail) => Self::Refused(format!("{address}: {detail}")),
             Self::Unreachable(detail) => Self::Unreachable(format!("{address}: {detail}")),
@@ -79,10 +79,10 @@ pub(super) async fn dial(
                 Ok(established) => return Ok(established),
                 Err(error) => error,
             },
-            Err(error) => error.at(&address),
+            Err(error) => error.with_address(&address),
         };
         worst_error = Some(match worst_error {
-            Some(worst_error) => worst_error.or(error),
+            Some(worst_error) => worst_error.most_severe(error),
             None => error,
         });
     }
@@ -122,9 +122,9 @@ async fn connect_any(
             Err(_) => DialError::Unreachable("no answer".to_owned()),
         };
 
-        let failure = failure.at(socket);
+        let failure = failure.with_address(socket);
         worst_error = Some(match worst_error {
-            Some(worst_error) => worst_error.or(failure),
+            Some(worst_error) => worst_error.most_severe(failure),
             None => failure,
         });
     }
@@ -214,15 +214,12 @@ async fn dial_handshake(
             if !supported.contains(&hello_reply.version) {
                 return Err(protocol_error());
             }
-            if let Some(reason) = shared.too_old(&hello_reply.software) {
+            if let Some(reason) = shared.release_rejection(&hello_reply.software) {
                 return Err(DialError::Rejected(RejectReason::Version, reason));
             }
             Ok((stream, hello_reply))
         },
-        Reply::Refused {
-            why: reason,
-            is_removed,
-        } => {
+        Reply::Refused { reason, is_removed } => {
             if is_removed {
                 shared.record_removal(peer.node);
             }
@@ -255,10 +252,10 @@ mod tests {
         let refused = || DialError::Refused("r".to_owned());
         let silent = || DialError::Unreachable("u".to_owned());
         let wrong = || DialError::Rejected(RejectReason::Identity, "w".to_owned());
-        assert_eq!(refused().or(refused()), refused());
-        assert_eq!(refused().or(silent()), silent());
-        assert_eq!(silent().or(refused()), silent());
-        assert_eq!(wrong().or(silent()), wrong());
-        assert_eq!(silent().or(wrong()), wrong());
+        assert_eq!(refused().most_severe(refused()), refused());
+        assert_eq!(refused().most_severe(silent()), silent());
+        assert_eq!(silent().most_severe(refused()), silent());
+        assert_eq!(wrong().most_severe(silent()), wrong());
+        assert_eq!(silent().most_severe(wrong()), wrong());
     }
 }

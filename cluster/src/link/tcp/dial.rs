@@ -134,9 +134,9 @@ async fn link(
     info!(peer = %peer.node, boot = hello_reply.boot.0, version = hello_reply.version,
         software = hello_reply.software, "connected to peer");
 
-    peer.set_linked(stream.get_ref().0.peer_addr().ok());
+    peer.set_link_address(stream.get_ref().0.peer_addr().ok());
     let close_reason = run_connection(shared, peer, Lane::Control, stream, hello_reply).await;
-    peer.set_linked(None);
+    peer.set_link_address(None);
     lanes.shutdown().await;
 
     if let CloseReason::Cut(reason) = &close_reason {
@@ -144,7 +144,7 @@ async fn link(
     } else {
         warn!(peer = %peer.node, reason = %close_reason, "lost the connection to peer");
     }
-    metrics::down(close_reason.label());
+    metrics::count_link_down(close_reason.label());
 }
 
 /// Reconnect loop of a secondary lane.
@@ -226,7 +226,7 @@ async fn run_connection(
         Lane::Work | Lane::Bulk => (idle_interval, &|| false),
     };
     let keepalive = Keepalive::Ping {
-        every: interval,
+        interval,
         since: shared.started_at,
         missed_max: PINGS,
         health: &shared.local_health,
@@ -256,7 +256,7 @@ async fn run_connection(
 
     guard.close_reason = tokio::select! {
         biased;
-        end = conn.wait_for_cut() => end,
+        end = conn.wait_for_close() => end,
         end = io.run(stream, keepalive, on_frame) => end,
     };
     guard.close_reason.clone()

@@ -34,10 +34,10 @@ const ROUND_BACKOFF: Backoff = Backoff {
 };
 
 /// Looks for peers through the seeds, until this node stops.
-pub(super) async fn seek(shared: Arc<Shared>, seeds: Vec<String>) {
+pub(super) async fn discover_peers(shared: Arc<Shared>, seeds: Vec<String>) {
     let mut phase = shared.phase();
     tokio::select! {
-        () = rounds(&shared, &seeds) => {},
+        () = run_rounds(&shared, &seeds) => {},
         _ = phase.wait_for(|phase| *phase != Phase::Running) => {},
     }
 }
@@ -49,7 +49,7 @@ fn missing(peers: &[Peer]) -> BTreeSet<NodeId> {
     missing.map(|peer| peer.node).collect()
 }
 
-async fn rounds(shared: &Shared, seeds: &[String]) {
+async fn run_rounds(shared: &Shared, seeds: &[String]) {
     let mut peers = shared.peers.subscribe();
     let mut last_missing = BTreeSet::new();
     let mut round = 0;
@@ -132,7 +132,7 @@ async fn identify_node(shared: &Shared, socket: SocketAddr) -> std::io::Result<N
 
 fn record_discovered_peer(shared: &Shared, node: NodeId, socket: SocketAddr) {
     if let Ok(remote) = shared.remote(node)
-        && remote.found_at(socket)
+        && remote.add_discovered_address(socket)
     {
         info!(peer = %node, %socket, "found peer through a seed address");
     }

@@ -41,26 +41,26 @@ impl FailureDetector {
     }
 
     /// Records that a lane is up.
-    pub(super) fn up(&mut self, lane: Lane, boot: Boot) {
+    pub(super) fn on_lane_up(&mut self, lane: Lane, boot: Boot) {
         self.boot = Some(boot);
-        self.set(lane, true);
+        self.set_lane_up(lane, true);
         self.refused_since = None;
         self.is_gone = false;
     }
 
     /// Records that a lane is down. `reset` means that the peer closed it.
-    pub(super) fn down(&mut self, lane: Lane, reset: bool, now: Instant) {
-        self.set(lane, false);
+    pub(super) fn on_lane_down(&mut self, lane: Lane, was_reset: bool, now: Instant) {
+        self.set_lane_up(lane, false);
         if lane == Lane::Control {
             self.down_since = now;
-            self.was_reset = reset;
+            self.was_reset = was_reset;
             self.refused_since = None;
         }
     }
 
     /// Records a failed dial. `refused` means that the TCP connection was refused.
-    pub(super) fn failed(&mut self, refused: bool, now: Instant) {
-        if !refused {
+    pub(super) fn on_dial_failed(&mut self, is_refused: bool, now: Instant) {
+        if !is_refused {
             self.refused_since = None;
         } else if self.refused_since.is_none() {
             self.refused_since = Some(now);
@@ -121,9 +121,9 @@ impl FailureDetector {
             .unwrap_or(false)
     }
 
-    fn set(&mut self, lane: Lane, up: bool) {
+    fn set_lane_up(&mut self, lane: Lane, is_up: bool) {
         if let Some(slot) = self.is_lane_up.get_mut(lane as usize - 1) {
-            *slot = up;
+            *slot = is_up;
         }
     }
 }
@@ -140,7 +140,7 @@ mod tests {
 
     fn up(detector: &mut FailureDetector, boot: u64) {
         for lane in Lane::ALL {
-            detector.up(lane, Boot(boot));
+            detector.on_lane_up(lane, Boot(boot));
         }
     }
 
@@ -149,14 +149,14 @@ mod tests {
         let timing = Timing::default();
         let start = Instant::now();
         let mut peer = FailureDetector::new(start);
-        peer.up(Lane::Control, Boot(1));
-        peer.up(Lane::Work, Boot(1));
+        peer.on_lane_up(Lane::Control, Boot(1));
+        peer.on_lane_up(Lane::Work, Boot(1));
         assert_eq!(
             peer.update_reachability(&timing, after(start, 60_000)),
             Reachability::Unreachable
         );
         assert_eq!(peer.changes_at(&timing), None);
-        peer.up(Lane::Bulk, Boot(1));
+        peer.on_lane_up(Lane::Bulk, Boot(1));
         assert_eq!(
             peer.update_reachability(&timing, after(start, 60_000)),
             Reachability::Connected
@@ -169,8 +169,8 @@ mod tests {
         let start = Instant::now();
         let mut peer = FailureDetector::new(start);
         up(&mut peer, 1);
-        peer.down(Lane::Control, false, start);
-        peer.failed(true, start);
+        peer.on_lane_down(Lane::Control, false, start);
+        peer.on_dial_failed(true, start);
         assert_eq!(
             peer.update_reachability(&timing, after(start, 2999)),
             Reachability::Unreachable
@@ -182,13 +182,13 @@ mod tests {
         );
 
         up(&mut peer, 1);
-        peer.down(Lane::Control, true, start);
+        peer.on_lane_down(Lane::Control, true, start);
         assert_eq!(
             peer.update_reachability(&timing, after(start, 2999)),
             Reachability::Unreachable
         );
-        peer.failed(true, after(start, 100));
-        peer.failed(true, after(start, 300));
+        peer.on_dial_failed(true, after(start, 100));
+        peer.on_dial_failed(true, after(start, 300));
         assert_eq!(
             peer.update_reachability(&timing, after(start, 599)),
             Reachability::Unreachable
@@ -197,7 +197,7 @@ mod tests {
             peer.update_reachability(&timing, after(start, 600)),
             Reachability::Gone
         );
-        peer.failed(false, after(start, 700));
+        peer.on_dial_failed(false, after(start, 700));
         let still = peer.update_reachability(&timing, after(start, 700));
         assert_eq!(still, Reachability::Gone, "gone until it reconnects");
     }

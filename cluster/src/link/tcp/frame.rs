@@ -41,7 +41,7 @@ pub(super) enum Frame {
     Request {
         service: Service,
         id: u64,
-        within: Duration,
+        timeout: Duration,
         body: Bytes,
     },
     Notice {
@@ -80,7 +80,7 @@ impl Frame {
             Self::Request {
                 service,
                 id,
-                within: timeout,
+                timeout,
                 body,
             } => {
                 let timeout = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
@@ -108,7 +108,7 @@ impl Frame {
     }
 
     /// Approximate encoded size.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn estimated_bytes(&self) -> usize {
         let body = match self {
             Self::Request { body, .. }
             | Self::Notice { body, .. }
@@ -149,7 +149,7 @@ impl Frame {
                 Self::Request {
                     service: service(tag)?,
                     id,
-                    within: Duration::from_millis(timeout_millis.into()),
+                    timeout: Duration::from_millis(timeout_millis.into()),
                     body: bytes,
                 }
             },
@@ -264,7 +264,7 @@ mod tests {
             Frame::Request {
                 service: Service::Broker,
                 id: 77,
-                within: Duration::from_millis(1500),
+                timeout: Duration::from_millis(1500),
                 body: Bytes::from_static(b"a question"),
             },
             Frame::Notice {
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn the_weight_of_a_frame_is_at_least_its_length() {
         for frame in frames() {
-            let weight = frame.weight();
+            let weight = frame.estimated_bytes();
             assert!(weight >= bytes(frame).len());
         }
     }

@@ -28,7 +28,7 @@ pub(super) struct Versions {
 
 impl Versions {
     /// Returns the newest version that both sides support.
-    pub(super) fn common(self, other: Self) -> Option<u16> {
+    pub(super) fn negotiate(self, other: Self) -> Option<u16> {
         let newest = self.max.min(other.max);
         (newest >= self.min.max(other.min)).then_some(newest)
     }
@@ -97,7 +97,7 @@ pub(super) struct Hello {
 pub(super) enum Reply {
     Welcome(Welcome),
     Refused {
-        why: String,
+        reason: String,
         /// The dialer was permanently removed from the cluster.
         is_removed: bool,
     },
@@ -183,10 +183,7 @@ impl Reply {
                 out.put_u8(0);
                 put_text(out, &hello_reply.software);
             },
-            Self::Refused {
-                why: reason,
-                is_removed,
-            } => {
+            Self::Refused { reason, is_removed } => {
                 out.put_u8(0);
                 put_text(out, reason);
                 out.put_u8((*is_removed).into());
@@ -198,7 +195,7 @@ impl Reply {
     pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
         match bytes.try_get_u8().ok()? {
             0 => Some(Self::Refused {
-                why: get_text(&mut bytes)?,
+                reason: get_text(&mut bytes)?,
                 // Older releases omit this flag.
                 is_removed: bytes.try_get_u8().is_ok_and(|flag| flag != 0),
             }),
@@ -307,7 +304,7 @@ mod tests {
     #[tokio::test]
     async fn handshake_round_trips_and_ignores_appended_fields() {
         let refused = |is_removed| Reply::Refused {
-            why: "w".repeat(255),
+            reason: "w".repeat(255),
             is_removed,
         };
         for more in [&[][..], b"newer"] {
@@ -320,7 +317,7 @@ mod tests {
         }
         for is_removed in [false, true] {
             let long = Reply::Refused {
-                why: "w".repeat(400),
+                reason: "w".repeat(400),
                 is_removed,
             };
             let bytes = body(long.encode()).await;
@@ -380,11 +377,11 @@ mod tests {
     #[test]
     fn the_newest_common_version_is_selected() {
         let range = |min, max| Versions { min, max };
-        assert_eq!(range(1, 1).common(range(1, 2)), Some(1));
-        assert_eq!(range(2, 3).common(range(1, 2)), Some(2));
-        assert_eq!(range(2, 3).common(range(2, 7)), Some(3));
-        assert_eq!(range(3, 4).common(range(1, 2)), None);
-        assert_eq!(range(1, 2).common(range(3, 4)), None);
+        assert_eq!(range(1, 1).negotiate(range(1, 2)), Some(1));
+        assert_eq!(range(2, 3).negotiate(range(1, 2)), Some(2));
+        assert_eq!(range(2, 3).negotiate(range(2, 7)), Some(3));
+        assert_eq!(range(3, 4).negotiate(range(1, 2)), None);
+        assert_eq!(range(1, 2).negotiate(range(3, 4)), None);
     }
 
     proptest! {

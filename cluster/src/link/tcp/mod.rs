@@ -93,12 +93,12 @@ impl TcpTransport {
         )));
         drop(tokio::spawn(critical(
             "link_peers",
-            Arc::clone(&shared).publish(),
+            Arc::clone(&shared).publish_peers(),
         )));
         if !seeds.is_empty() {
             drop(tokio::spawn(critical(
                 "link_discovery",
-                discovery::seek(Arc::clone(&shared), seeds),
+                discovery::discover_peers(Arc::clone(&shared), seeds),
             )));
         }
 
@@ -122,7 +122,7 @@ impl TcpTransport {
         remotes.retain(|node, remote| {
             let is_listed = address_book.contains_key(node) && is_peer(node);
             if !is_listed {
-                remote.leave("the node's address is no longer known");
+                remote.mark_dropped("the node's address is no longer known");
             }
             is_listed
         });
@@ -152,11 +152,11 @@ impl TcpTransport {
         self.shared.election_timeouts.write().remove(&node);
         let removed = self.shared.remotes.write().remove(&node);
         if let Some(remote) = removed {
-            remote.leave("the node was removed");
+            remote.mark_dropped("the node was removed");
         }
         let inbound = self.shared.inbound.lock();
         for (_, inbound) in inbound.iter().filter(|((from, _), _)| *from == node) {
-            inbound.conn.cut("the node was removed");
+            inbound.conn.close("the node was removed");
         }
         self.shared.changed.notify_one();
     }

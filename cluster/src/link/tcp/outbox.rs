@@ -61,7 +61,7 @@ struct Queue {
 struct QueuedFrame {
     frame: Frame,
     queued_at: Instant,
-    weight: usize,
+    bytes: usize,
     responder: Option<oneshot::Sender<RpcResult>>,
 }
 
@@ -69,7 +69,7 @@ struct QueuedFrame {
 /// its handler still runs.
 struct InFlightRequest {
     service: Service,
-    weight: usize,
+    bytes: usize,
     responder: oneshot::Sender<RpcResult>,
 }
 
@@ -114,7 +114,7 @@ impl Outbox {
         let frame = Frame::Request {
             service,
             id,
-            within: timeout,
+            timeout,
             body,
         };
         self.queue(&mut state, service, frame, Some(responder))?;
@@ -144,13 +144,13 @@ impl Outbox {
             id,
             outcome: Outcome::Unknown,
         };
-        let weight = frame.weight();
+        let bytes = frame.estimated_bytes();
         state.push(
             service,
             QueuedFrame {
                 queued_at: Instant::now(),
                 frame,
-                weight,
+                bytes,
                 responder: None,
             },
         );
@@ -183,13 +183,13 @@ impl Outbox {
             return Err(PeerError::NotConnected(self.peer));
         }
 
-        let weight = frame.weight();
+        let frame_bytes = frame.estimated_bytes();
         let (count, bytes) = state
             .queues
             .get(service_index(service))
             .map_or((0, 0), |queue| (queue.waiting.len(), queue.bytes));
         let is_full = count >= self.limits.queue_messages_max
-            || (count > 0 && bytes + weight > self.limits.queue_bytes_max);
+            || (count > 0 && bytes + frame_bytes > self.limits.queue_bytes_max);
         if is_full {
             self.meters.busy(service);
             return Err(PeerError::Busy(self.peer));
@@ -200,7 +200,7 @@ impl Outbox {
             QueuedFrame {
                 queued_at: Instant::now(),
                 frame,
-                weight,
+                bytes: frame_bytes,
                 responder,
             },
         );
@@ -239,7 +239,7 @@ impl Outbox {
         let mut has_waiting = false;
         if let Some(queue) = state.queues.get_mut(service_index(request.service)) {
             queue.in_flight = queue.in_flight.saturating_sub(1);
-            queue.in_flight_bytes = queue.in_flight_bytes.saturating_sub(request.weight);
+            queue.in_flight_bytes = queue.in_flight_bytes.saturating_sub(request.bytes);
             has_waiting = !queue.waiting.is_empty();
         }
         drop(state);
@@ -251,7 +251,7 @@ impl Outbox {
         // The caller may have stopped waiting.
         drop(request.responder.send(match outcome {
             Outcome::Done(body) => Ok(body),
-            Outcome::Refused(reason) => Err(PeerError::Refused { node, why: reason }),
+            Outcome::Refused(reason) => Err(PeerError::Refused { node, reason }),
             Outcome::Busy => Err(PeerError::Busy(node)),
             Outcome::Unknown => Err(PeerError::Unknown(node)),
         }));
@@ -274,9 +274,9 @@ impl Outbox {
         let mut count = 0;
         for service in [Service::Raft, Service::Control] {
             while bytes < bytes_max
-                && let Some(frame) = self.take(state, service)
+                && let Some(frame) = self.next_frame(state, service)
             {
-                bytes += frame.weight();
+                bytes += frame.estimated_bytes();
                 count += 1;
                 frames.push(frame);
             }
@@ -286,9 +286,9 @@ impl Outbox {
         while bytes < bytes_max && empty_queues < NORMAL_PRIORITY.len() {
             let service = NORMAL_PRIORITY.get(state.next_service % NORMAL_PRIORITY.len());
             state.next_service = (state.next_service + 1) % NORMAL_PRIORITY.len();
-            match service.and_then(|service| self.take(state, *service)) {
+            match service.and_then(|service| self.next_frame(state, *service)) {
                 Some(frame) => {
-                    bytes += frame.weight();
+                    bytes += frame.estimated_bytes();
                     count += 1;
                     empty_queues = 0;
                     frames.push(frame);
@@ -301,7 +301,7 @@ impl Outbox {
     }
 
     /// The next frame of a service that may be sent now.
-    fn take(&self, state: &mut State, service: Service) -> Option<Frame> {
+    fn next_frame(&self, state: &mut State, service: Service) -> Option<Frame> {
         let queue = state.queues.get_mut(service_index(service))?;
         loop {
             let next = queue.waiting.front()?;
@@ -310,7 +310,7 @@ impl Outbox {
                 .as_ref()
                 .is_some_and(oneshot::Sender::is_closed);
             let is_request = next.responder.is_some() && !is_abandoned;
-            let bytes = queue.in_flight_bytes + next.weight;
+            let bytes = queue.in_flight_bytes + next.bytes;
             let is_full = queue.in_flight >= self.window
                 || (queue.in_flight > 0 && bytes > self.limits.request_bytes_max);
             if is_request && is_full {
@@ -318,30 +318,24 @@ impl Outbox {
             }
 
             let mut next = queue.waiting.pop_front()?;
-            queue.bytes = queue.bytes.saturating_sub(next.weight);
+            queue.bytes = queue.bytes.saturating_sub(next.bytes);
             if is_abandoned {
                 self.meters.queued.decrement(1.0);
                 continue;
             }
 
-            if let (
-                Some(responder),
-                Frame::Request {
-                    id,
-                    within: timeout,
-                    ..
-                },
-            ) = (next.responder, &mut next.frame)
+            if let (Some(responder), Frame::Request { id, timeout, .. }) =
+                (next.responder, &mut next.frame)
             {
                 // The peer skips a request that has too little time left.
                 *timeout = timeout.saturating_sub(next.queued_at.elapsed());
                 queue.in_flight += 1;
-                queue.in_flight_bytes += next.weight;
+                queue.in_flight_bytes += next.bytes;
                 state.in_flight.insert(
                     *id,
                     InFlightRequest {
                         service,
-                        weight: next.weight,
+                        bytes: next.bytes,
                         responder,
                     },
                 );
@@ -391,7 +385,7 @@ const NORMAL_PRIORITY: [Service; 4] = [
 impl State {
     fn push(&mut self, service: Service, queued: QueuedFrame) {
         if let Some(queue) = self.queues.get_mut(service_index(service)) {
-            queue.bytes += queued.weight;
+            queue.bytes += queued.bytes;
             queue.waiting.push_back(queued);
         }
     }

@@ -86,7 +86,7 @@ impl Remote {
     }
 
     /// Records a discovered address. Returns `true` if it is new.
-    pub(super) fn found_at(&self, socket: SocketAddr) -> bool {
+    pub(super) fn add_discovered_address(&self, socket: SocketAddr) -> bool {
         let is_useless = socket.port() == 0 || socket.ip().is_unspecified();
         let is_known = is_useless || self.addresses().contains(&socket.to_string());
         if !is_known {
@@ -96,7 +96,7 @@ impl Remote {
         !is_known
     }
 
-    pub(super) fn set_linked(&self, socket: Option<SocketAddr>) {
+    pub(super) fn set_link_address(&self, socket: Option<SocketAddr>) {
         *self.link_address.lock() = socket;
     }
 
@@ -116,7 +116,7 @@ impl Remote {
     }
 
     /// Closes all connections and stops reconnecting.
-    pub(super) fn leave(&self, reason: &'static str) {
+    pub(super) fn mark_dropped(&self, reason: &'static str) {
         self.dropped.send_replace(true);
         self.cut(reason);
     }
@@ -134,7 +134,7 @@ impl Remote {
     /// Closes all connections to the peer.
     pub(super) fn cut(&self, reason: &'static str) {
         for conn in self.conns() {
-            conn.cut(reason);
+            conn.close(reason);
         }
     }
 
@@ -166,7 +166,7 @@ impl Remote {
         }
         self.has_closed.store(false, Ordering::Relaxed);
         *self.goaway_at.lock() = None;
-        self.detector.lock().up(lane, boot);
+        self.detector.lock().on_lane_up(lane, boot);
         self.changed.notify_one();
     }
 
@@ -178,7 +178,7 @@ impl Remote {
 
         self.detector
             .lock()
-            .down(lane, reason.is_reset(), Instant::now());
+            .on_lane_down(lane, reason.is_reset(), Instant::now());
         self.has_closed
             .fetch_or(reason.is_closed_by_peer(), Ordering::Relaxed);
         if matches!(reason, CloseReason::Goaway(_)) {
@@ -198,8 +198,10 @@ impl Remote {
     }
 
     /// Records a failed dial.
-    pub(super) fn failed(&self, refused: bool) {
-        self.detector.lock().failed(refused, Instant::now());
+    pub(super) fn failed(&self, is_refused: bool) {
+        self.detector
+            .lock()
+            .on_dial_failed(is_refused, Instant::now());
         self.changed.notify_one();
     }
 

@@ -46,7 +46,7 @@ pub(super) struct InboundSlot<'a> {
 
 impl<'a> InboundSlot<'a> {
     /// Closes the slot's current connection and acquires the slot.
-    pub(super) async fn take(shared: &'a Shared, from: NodeId, lane: Lane) -> InboundSlot<'a> {
+    pub(super) async fn acquire(shared: &'a Shared, from: NodeId, lane: Lane) -> InboundSlot<'a> {
         let meters = Arc::clone(&shared.meters);
         let outbox = Outbox::new(from, shared.limits, usize::MAX, meters);
         let inbound = Arc::new(InboundConnection {
@@ -64,7 +64,7 @@ impl<'a> InboundSlot<'a> {
                 };
                 Arc::clone(previous)
             };
-            previous.conn.cut("a newer connection replaced this one");
+            previous.conn.close("a newer connection replaced this one");
             drop(
                 previous
                     .closed
@@ -97,14 +97,14 @@ impl<'a> InboundSlot<'a> {
         let io = ConnectionIo::new(&conn.outbox, &shared.meters, shared.limits.body_bytes_max);
         let mut phase = shared.phase();
         let keepalive = Keepalive::Listen {
-            every: IDLE_TIMEOUT,
+            interval: IDLE_TIMEOUT,
         };
 
         tokio::select! {
             biased;
-            end = conn.wait_for_cut() => end,
+            end = conn.wait_for_close() => end,
             _ = phase.wait_for(|phase| *phase == Phase::Stopped) => CloseReason::Cut("stopping"),
-            end = io.run(stream, keepalive, |frame| peer.take(frame)) => end,
+            end = io.run(stream, keepalive, |frame| peer.handle_frame(frame)) => end,
         }
     }
 }
@@ -133,12 +133,12 @@ struct InFlight {
 }
 
 impl InboundPeer {
-    async fn take(&self, frame: Frame) -> Result<(), CloseReason> {
+    async fn handle_frame(&self, frame: Frame) -> Result<(), CloseReason> {
         match frame {
             Frame::Request {
                 service,
                 id,
-                within: timeout,
+                timeout,
                 body,
             } => self.request(service, id, timeout, body).await,
             Frame::Notice { service, body } => {

@@ -159,7 +159,7 @@ impl Shared {
     }
 
     /// Returns an error message if the release is below the minimum.
-    pub(super) fn too_old(&self, software: &str) -> Option<String> {
+    pub(super) fn release_rejection(&self, software: &str) -> Option<String> {
         let oldest = *self.oldest_release.read();
         let release = Release::parse(software).unwrap_or(Release::FIRST);
         (release < oldest).then(|| {
@@ -180,7 +180,7 @@ impl Shared {
 
         if let Ok(remote) = self.remote(hello.from) {
             if let Some(address) = hello.address {
-                remote.found_at(address);
+                remote.add_discovered_address(address);
             }
             if hello.lane == Lane::Control {
                 remote.record_inbound_connect();
@@ -211,7 +211,7 @@ impl Shared {
     }
 
     /// Publishes the peer list on changes and timeouts.
-    pub(super) async fn publish(self: Arc<Self>) {
+    pub(super) async fn publish_peers(self: Arc<Self>) {
         let mut phase = self.phase();
         loop {
             let now = Instant::now();

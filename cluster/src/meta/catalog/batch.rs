@@ -141,24 +141,29 @@ impl<'a> Batch<'a> {
             ..
         } = self;
 
-        let (outcome, older) = if let Some(before) = rows::current(*ledger, kind, name)? {
+        let (outcome, older) = if let Some(before) = rows::read_current(*ledger, kind, name)? {
             let older = revisions::archive_revision(*ledger, head, kind, name, before, writes)?;
             (Outcome::Changed(head.revision), older)
         } else {
-            head.resources += 1;
+            head.resource_count += 1;
             (Outcome::Created(head.revision), Vec::new())
         };
 
-        let current = Current { resource, older };
+        let current = Current {
+            resource,
+            older_revisions: older,
+        };
         writes.push(rows::put_current(kind, name, &current)?);
         Ok(outcome)
     }
 
     fn delete(&mut self, kind: Kind, name: &Name) -> Result<Outcome, RowError> {
-        let before = rows::current(self.ledger, kind, name)?;
-        let older = before.map(|before| before.older).unwrap_or_default();
+        let before = rows::read_current(self.ledger, kind, name)?;
+        let older = before
+            .map(|before| before.older_revisions)
+            .unwrap_or_default();
         revisions::delete_revisions(self.ledger, &mut self.head, &older, &mut self.writes)?;
-        self.head.resources = self.head.resources.saturating_sub(1);
+        self.head.resource_count = self.head.resource_count.saturating_sub(1);
         self.writes.push(rows::delete_current(kind, name));
         if kind == Kind::Token {
             self.writes.push(rows::delete_last_use(name));

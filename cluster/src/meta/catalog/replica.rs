@@ -89,7 +89,7 @@ impl CatalogCache {
                 self.read(|cached| (cached.revision, cached.catalog.len() as u64));
             // Rows can temporarily fall behind the cache and catch up again.
             if head.revision < revision
-                || (head.revision == revision && head.resources == resources)
+                || (head.revision == revision && head.resource_count == resources)
             {
                 self.publish_revision(revision);
                 return Ok(head.revision == revision);
@@ -98,7 +98,7 @@ impl CatalogCache {
             let is_in_change_log = revision > 0 && head.revision - revision < CHANGE_LOG_MAX;
             if !is_in_change_log
                 || head.revision == revision
-                || !self.follow(ledger, revision, &head)?
+                || !self.apply_change_log(ledger, revision, &head)?
             {
                 self.read_all(ledger, &head)?;
             }
@@ -115,13 +115,18 @@ impl CatalogCache {
     }
 
     /// Applies changes from the change log. Returns `false` if a record is missing.
-    fn follow(&self, ledger: &dyn Ledger, since: u64, head: &Head) -> Result<bool, RowError> {
+    fn apply_change_log(
+        &self,
+        ledger: &dyn Ledger,
+        since: u64,
+        head: &Head,
+    ) -> Result<bool, RowError> {
         for revision in since + 1..=head.revision {
             let Some(record) = rows::read_change_record(ledger, revision)? else {
                 return Ok(false);
             };
             let (kind, name): (Kind, &Name) = (record.kind, &record.name);
-            let current = rows::current(ledger, kind, name)?;
+            let current = rows::read_current(ledger, kind, name)?;
             let resource = current.map(|current| current.resource);
 
             let mut cached = self.cached.write();
@@ -139,16 +144,16 @@ impl CatalogCache {
             revision: head.revision,
             ..CachedCatalog::default()
         };
-        rows::each_change_record(ledger, |revision, record| {
+        rows::for_each_change_record(ledger, |revision, record| {
             if revision <= head.revision {
                 cached.record_change(revision, record);
             }
         })?;
-        rows::each_current(ledger, |kind, name, current| {
+        rows::for_each_resource(ledger, |kind, name, current| {
             cached.catalog.put(kind, &name, Some(current.resource));
         })?;
 
-        let is_complete = cached.catalog.len() as u64 == head.resources;
+        let is_complete = cached.catalog.len() as u64 == head.resource_count;
         if is_complete || rows::head(ledger)? != *head {
             *self.cached.write() = cached;
         }
@@ -177,7 +182,7 @@ mod tests {
                 name: Name::parse("anna").unwrap(),
                 verb: Verb::Delete,
                 conditions: Conditions::default(),
-                by: "test".to_owned(),
+                caller: "test".to_owned(),
             },
         };
         let mut known = CachedCatalog::default();

@@ -34,7 +34,7 @@ pub(super) fn archive_revision(
     head.older_bytes += rows::weight(&write);
     writes.push(write);
 
-    let mut retained = before.older;
+    let mut retained = before.older_revisions;
     retained.push(replaced_at);
     let excess = retained.len().saturating_sub(OLDER_MAX);
     let expired: Vec<u64> = retained.drain(..excess).collect();
@@ -42,7 +42,7 @@ pub(super) fn archive_revision(
 
     let mut after = 0;
     while head.older_bytes > OLDER_BYTES_MAX {
-        let oldest = rows::oldest(ledger, after)?;
+        let oldest = rows::oldest_revisions(ledger, after)?;
         let Some((last, _)) = oldest.last() else {
             break;
         };
@@ -83,12 +83,12 @@ pub(super) fn list(
     kind: Kind,
     name: &Name,
 ) -> Result<Option<Vec<Resource>>, RowError> {
-    let Some(current) = rows::current(ledger, kind, name)? else {
+    let Some(current) = rows::read_current(ledger, kind, name)? else {
         return Ok(None);
     };
     let mut resources = Vec::new();
-    for revision in current.older.iter().rev() {
-        resources.extend(rows::older(ledger, *revision)?.map(|older| older.resource));
+    for revision in current.older_revisions.iter().rev() {
+        resources.extend(rows::read_old_revision(ledger, *revision)?.map(|older| older.resource));
     }
     Ok(Some(resources))
 }

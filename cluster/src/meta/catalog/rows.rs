@@ -34,7 +34,8 @@ mod row {
 pub(super) struct Head {
     pub(super) revision: u64,
     /// Number of resources, used to detect an incomplete copy.
-    pub(super) resources: u64,
+    #[serde(rename = "resources")]
+    pub(super) resource_count: u64,
     /// Bytes of the older revisions that are kept.
     pub(super) older_bytes: u64,
 }
@@ -45,7 +46,8 @@ pub(super) struct Current {
     pub(super) resource: Resource,
     /// Revisions that replaced its earlier versions, oldest first. Their rows may have been
     /// evicted.
-    pub(super) older: Vec<u64>,
+    #[serde(rename = "older")]
+    pub(super) older_revisions: Vec<u64>,
 }
 
 /// A change log record, used for cache updates and to deduplicate retries.
@@ -78,11 +80,11 @@ pub(super) fn delete_current(kind: Kind, name: &Name) -> Write {
 }
 
 pub(super) fn put_change_record(revision: u64, record: &ChangeRecord) -> Result<Write, RowError> {
-    put(numbered(row::NOTE, revision), record)
+    put(revision_key(row::NOTE, revision), record)
 }
 
 pub(super) fn delete_change_record(revision: u64) -> Write {
-    Write::delete(Table::Catalog, numbered(row::NOTE, revision))
+    Write::delete(Table::Catalog, revision_key(row::NOTE, revision))
 }
 
 /// Clears the change log.
@@ -91,11 +93,11 @@ pub(super) fn clear_change_log() -> Write {
 }
 
 pub(super) fn put_older(revision: u64, older: &OldRevision) -> Result<Write, RowError> {
-    put(numbered(row::OLDER, revision), older)
+    put(revision_key(row::OLDER, revision), older)
 }
 
 pub(super) fn delete_older(revision: u64) -> Write {
-    Write::delete(Table::Catalog, numbered(row::OLDER, revision))
+    Write::delete(Table::Catalog, revision_key(row::OLDER, revision))
 }
 
 pub(super) fn put_last_use(token: &Name, at: Timestamp) -> Result<Write, RowError> {
@@ -124,7 +126,7 @@ fn last_use_key(token: &Name) -> Vec<u8> {
     [&[row::LAST_USE], token.as_str().as_bytes()].concat()
 }
 
-fn numbered(row: u8, revision: u64) -> Vec<u8> {
+fn revision_key(row: u8, revision: u64) -> Vec<u8> {
     let mut key = vec![row];
     key.extend_from_slice(&revision.to_be_bytes());
     key
@@ -154,7 +156,7 @@ pub(super) fn head(ledger: &dyn Ledger) -> Result<Head, RowError> {
     Ok(get(ledger, &[row::HEAD])?.unwrap_or_default())
 }
 
-pub(super) fn current(
+pub(super) fn read_current(
     ledger: &dyn Ledger,
     kind: Kind,
     name: &Name,
@@ -166,7 +168,7 @@ pub(super) fn read_change_record(
     ledger: &dyn Ledger,
     revision: u64,
 ) -> Result<Option<ChangeRecord>, RowError> {
-    get(ledger, &numbered(row::NOTE, revision))
+    get(ledger, &revision_key(row::NOTE, revision))
 }
 
 /// The last recorded use of a token.
@@ -174,21 +176,27 @@ pub(super) fn last_use(ledger: &dyn Ledger, token: &Name) -> Result<Option<Times
     get(ledger, &last_use_key(token))
 }
 
-pub(super) fn older(ledger: &dyn Ledger, revision: u64) -> Result<Option<OldRevision>, RowError> {
-    get(ledger, &numbered(row::OLDER, revision))
+pub(super) fn read_old_revision(
+    ledger: &dyn Ledger,
+    revision: u64,
+) -> Result<Option<OldRevision>, RowError> {
+    get(ledger, &revision_key(row::OLDER, revision))
 }
 
 /// Bytes of an older revision, if it is kept.
 pub(super) fn older_bytes(ledger: &dyn Ledger, revision: u64) -> Result<Option<u64>, RowError> {
-    let key = numbered(row::OLDER, revision);
+    let key = revision_key(row::OLDER, revision);
     let stored = ledger.get(ShardId::META, Table::Catalog, &key);
     let stored = stored.map_err(RowError::Read)?;
     Ok(stored.map(|value| value.len() as u64))
 }
 
 /// Returns a page of old revisions after `after` with their sizes, oldest first.
-pub(super) fn oldest(ledger: &dyn Ledger, after: u64) -> Result<Vec<(u64, u64)>, RowError> {
-    let after = numbered(row::OLDER, after);
+pub(super) fn oldest_revisions(
+    ledger: &dyn Ledger,
+    after: u64,
+) -> Result<Vec<(u64, u64)>, RowError> {
+    let after = revision_key(row::OLDER, after);
     let page = ledger
         .scan(
             ShardId::META,
@@ -210,11 +218,11 @@ fn number(key: &[u8]) -> Result<u64, RowError> {
 }
 
 /// Visits every resource.
-pub(super) fn each_current(
+pub(super) fn for_each_resource(
     ledger: &dyn Ledger,
     mut visit: impl FnMut(Kind, Name, Current),
 ) -> Result<(), RowError> {
-    each_row(ledger, row::RESOURCE, |key, value| {
+    for_each_row(ledger, row::RESOURCE, |key, value| {
         let unknown = |kind: &u8| RowError::CatalogKind(*kind);
         let (kind, name) = match key {
             [_, kind, name @ ..] => (Kind::from_number(*kind).ok_or_else(|| unknown(kind))?, name),
@@ -231,17 +239,17 @@ pub(super) fn each_current(
 }
 
 /// Visits every change log record.
-pub(super) fn each_change_record(
+pub(super) fn for_each_change_record(
     ledger: &dyn Ledger,
     mut visit: impl FnMut(u64, ChangeRecord),
 ) -> Result<(), RowError> {
-    each_row(ledger, row::NOTE, |key, value| {
+    for_each_row(ledger, row::NOTE, |key, value| {
         visit(number(key)?, decode(row::NOTE, value)?);
         Ok(())
     })
 }
 
-fn each_row(
+fn for_each_row(
     ledger: &dyn Ledger,
     kind: u8,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,

@@ -14,7 +14,7 @@ pub(super) fn last_use_writes(
 ) -> Result<Vec<Write>, RowError> {
     let mut writes = Vec::new();
     for (token, used_at) in uses {
-        let exists = rows::current(ledger, Kind::Token, token)?.is_some();
+        let exists = rows::read_current(ledger, Kind::Token, token)?.is_some();
         if exists && rows::last_use(ledger, token)?.is_none_or(|previous| previous < *used_at) {
             writes.push(rows::put_last_use(token, *used_at)?);
         }

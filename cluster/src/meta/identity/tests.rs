@@ -30,15 +30,15 @@ fn bootstrap_data_is_cleared_once_the_cluster_exists() {
     let data = tempfile::tempdir().unwrap();
     let mut identity = ClusterIdentity::init(data.path(), NodeId(1), 16, NOW).unwrap();
     let mut map = ClusterMap::default();
-    assert!(!identity.renew(&map, NOW), "it is not made yet");
+    assert!(!identity.update_from_map(&map, NOW), "it is not made yet");
     map.identity = Some(Identity {
         cluster: identity.cluster,
         shards: 16,
         created_at: NOW,
     });
-    assert!(identity.renew(&map, NOW));
+    assert!(identity.update_from_map(&map, NOW));
     assert_eq!(identity.bootstrap, None);
-    assert!(!identity.renew(&map, NOW));
+    assert!(!identity.update_from_map(&map, NOW));
 }
 
 #[test]

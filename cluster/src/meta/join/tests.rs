@@ -8,7 +8,7 @@ fn join_wire_format_is_stable() {
     let address = SocketAddr::from(([10, 0, 0, 1], 9));
     let request = JoinRequest {
         secret: [1; 32],
-        public: vec![2, 3],
+        public_key: vec![2, 3],
         profile: Profile {
             addresses: Addresses {
                 link: address,
@@ -28,10 +28,10 @@ fn join_wire_format_is_stable() {
         node: NodeId(2),
         cluster: ClusterId(7),
         shards: 64,
-        authority: vec![1],
+        ca_certificate: vec![1],
         certificate: vec![2],
         gossip_keys: vec![(1, Secret::new(vec![3]))],
-        spoken_key: 1,
+        active_key_id: 1,
         peers: vec![(NodeId(1), address)],
     };
     let grant_hex = "010207400101010201010103010101000a00000109";

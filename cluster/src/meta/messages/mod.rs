@@ -108,13 +108,16 @@ pub(super) struct NodeReport {
     /// The groups with a replica.
     pub(super) hosted: BTreeSet<ShardId>,
     /// The groups it leads and serves.
-    pub(super) led: Vec<LeaderReport>,
+    #[serde(rename = "led")]
+    pub(super) leader_reports: Vec<LeaderReport>,
     /// The disk is full.
-    pub(super) full: bool,
+    #[serde(rename = "full")]
+    pub(super) is_disk_full: bool,
     /// Average sync latency.
     pub(super) sync_ms: u64,
     /// Syncs are persistently slow.
-    pub(super) slow: bool,
+    #[serde(rename = "slow")]
+    pub(super) is_disk_slow: bool,
 }
 
 /// A group's state, as reported by its leader.

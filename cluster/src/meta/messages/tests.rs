@@ -192,8 +192,11 @@ fn catalog_change_wire_format_is_stable() {
             kind,
             name: Name::parse("n").unwrap(),
             verb,
-            conditions: Conditions { matches, differs },
-            by: "b".to_owned(),
+            conditions: Conditions {
+                if_match: matches,
+                if_none_match: differs,
+            },
+            caller: "b".to_owned(),
         };
         let id = RequestId(5);
         hex::encode(encode_request(&MetaRequest::Catalog(CatalogRequest {
@@ -370,10 +373,10 @@ fn response_wire_format_is_stable() {
     };
     let holding = NodeReport {
         hosted: BTreeSet::from([shard]),
-        led: vec![led],
-        full: true,
+        leader_reports: vec![led],
+        is_disk_full: true,
         sync_ms: 8,
-        slow: false,
+        is_disk_slow: false,
     };
     for (answer, golden) in [
         (MetaResponse::Decided(Ok(Outcome::Done)), "000000"),
@@ -417,9 +420,9 @@ fn repair_wire_format_is_stable() {
     };
     assert_golden(&repairs, "03010701090200");
     let plan = RepairPlan {
-        lost: [NodeId(2)].into(),
+        lost_nodes: [NodeId(2)].into(),
         survivors: [NodeId(1)].into(),
-        count: 3,
+        repair_count: 3,
         shards: repairs.shards,
         skipped: [(ShardId(8), umbel_core::cluster::SkipReason::NoReplica)].into(),
     };
@@ -432,7 +435,7 @@ fn repair_wire_format_is_stable() {
     assert_golden(&Order::Rebuild { term: 9 }, "0409");
 
     let log = ReplicaLog {
-        last: Some((4, NodeId(2), 6)),
+        last_log_id: Some((4, NodeId(2), 6)),
         voters: vec![[NodeId(2)].into()],
         may_vote: true,
         is_owner: false,

@@ -127,7 +127,7 @@ impl RevocationStore {
                     meta.call_leader(&MetaRequest::Revoke(batch.to_vec()))
                         .await?
                 },
-                None => self.decide_alone(batch).await,
+                None => self.decide_standalone(batch).await,
             };
 
             let row = match response {
@@ -151,7 +151,7 @@ impl RevocationStore {
         Ok(())
     }
 
-    async fn decide_alone(&self, updates: &[RevocationUpdate]) -> MetaResponse {
+    async fn decide_standalone(&self, updates: &[RevocationUpdate]) -> MetaResponse {
         let mut response = self.service.decide(updates.to_vec()).await;
         for _ in 1..ATTEMPTS {
             if !matches!(response, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {

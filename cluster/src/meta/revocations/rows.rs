@@ -19,20 +19,22 @@ mod row {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
     /// The number of the last row.
-    pub(super) last: u64,
+    #[serde(rename = "last")]
+    pub(super) last_row: u64,
     /// Number of stored entries.
-    pub(super) orders: u64,
+    #[serde(rename = "orders")]
+    pub(super) update_count: u64,
 }
 
 pub(super) fn put_head(head: &Head) -> Result<Write, RowError> {
     put(vec![row::HEAD], head)
 }
 
-pub(super) fn put_orders(number: u64, updates: &[RevocationUpdate]) -> Result<Write, RowError> {
+pub(super) fn put_updates(number: u64, updates: &[RevocationUpdate]) -> Result<Write, RowError> {
     put(key(number), &updates)
 }
 
-pub(super) fn delete_orders(number: u64) -> Write {
+pub(super) fn delete_updates(number: u64) -> Write {
     Write::delete(Table::Revocation, key(number))
 }
 
@@ -43,7 +45,7 @@ pub(super) fn head(ledger: &dyn Ledger) -> Result<Head, RowError> {
 }
 
 /// Up to `limit` rows after one, with their numbers.
-pub(super) fn orders(
+pub(super) fn read_updates(
     ledger: &dyn Ledger,
     after: u64,
     limit: usize,

@@ -68,7 +68,7 @@ impl RevocationService {
     /// Applies new rows. Ignores corruption, which the group repairs, but fails on rows of a newer
     /// release.
     pub(in super::super) fn refresh(&self) -> Result<(), RowError> {
-        match self.follow() {
+        match self.apply_new_rows() {
             Ok(_is_complete) => Ok(()),
             Err(RowError::Read(ReadError::Damaged { .. })) => Ok(()),
             Err(RowError::Read(error)) => {
@@ -82,14 +82,14 @@ impl RevocationService {
     /// Applies new rows and returns `true` if the cache is complete, which it is not while rows are
     /// being replaced. The cursor advances only over rows that were read, so a row still being
     /// written is not skipped.
-    fn follow(&self) -> Result<bool, RowError> {
+    fn apply_new_rows(&self) -> Result<bool, RowError> {
         let mut pruned_at = self.refresh_lock.lock();
         let ledger = self.groups.as_ref();
         let head = rows::head(ledger)?;
 
         let mut last = *self.last_applied.borrow();
-        while last < head.last {
-            let page = rows::orders(ledger, last, PAGE)?;
+        while last < head.last_row {
+            let page = rows::read_updates(ledger, last, PAGE)?;
             let Some((newest, _)) = page.last() else {
                 break;
             };
@@ -110,7 +110,7 @@ impl RevocationService {
             *published = last;
             is_new
         });
-        Ok(last == head.last)
+        Ok(last == head.last_row)
     }
 
     /// Stores the new entries. Leader only. Responds with the last row number, or `None` if the
@@ -126,7 +126,7 @@ impl RevocationService {
     ) -> Result<MetaResponse, MetaResponse> {
         let mut guard: DecisionGuard<'_> = self.decision_lock.acquire(self.groups()).await?;
         let to_failure = |error: RowError| MetaResponse::Failed(error.to_string());
-        if !self.follow().map_err(to_failure)? {
+        if !self.apply_new_rows().map_err(to_failure)? {
             let reason = "this node's replica of the revocation list is incomplete";
             return Err(MetaResponse::Failed(reason.to_owned()));
         }
@@ -134,22 +134,22 @@ impl RevocationService {
         let mut head = rows::head(self.groups()).map_err(to_failure)?;
         let new_updates = self.new_entries(updates);
         if new_updates.is_empty() {
-            return Ok(guard.if_still_leader(MetaResponse::Revoked(Some(head.last))));
+            return Ok(guard.if_still_leader(MetaResponse::Revoked(Some(head.last_row))));
         }
 
         let mut writes = self.delete_expired(&mut head).map_err(to_failure)?;
-        head.last += 1;
-        head.orders += new_updates.len() as u64;
-        if head.orders > REVOCATION_UPDATES_MAX {
+        head.last_row += 1;
+        head.update_count += new_updates.len() as u64;
+        if head.update_count > REVOCATION_UPDATES_MAX {
             return Ok(guard.if_still_leader(MetaResponse::Revoked(None)));
         }
 
-        writes.push(rows::put_orders(head.last, &new_updates).map_err(to_failure)?);
+        writes.push(rows::put_updates(head.last_row, &new_updates).map_err(to_failure)?);
         writes.push(rows::put_head(&head).map_err(to_failure)?);
         guard.propose(writes).await?;
         // The next refresh reports any error.
         drop(self.refresh());
-        Ok(MetaResponse::Revoked(Some(head.last)))
+        Ok(MetaResponse::Revoked(Some(head.last_row)))
     }
 
     /// Returns the entries that must be stored, evaluating each after the previous ones.
@@ -179,14 +179,14 @@ impl RevocationService {
     fn delete_expired(&self, head: &mut Head) -> Result<Vec<Write>, RowError> {
         let now = (self.clock)();
         let mut cursor = self.expiry_cursor.lock();
-        let page = rows::orders(self.groups(), *cursor, PAGE)?;
+        let page = rows::read_updates(self.groups(), *cursor, PAGE)?;
         *cursor = page.last().map_or(0, |(last, _)| *last);
 
         let mut writes = Vec::new();
         for (number, updates) in page {
-            if number < head.last && updates.iter().all(|update| update.is_expired(now)) {
-                head.orders = head.orders.saturating_sub(updates.len() as u64);
-                writes.push(rows::delete_orders(number));
+            if number < head.last_row && updates.iter().all(|update| update.is_expired(now)) {
+                head.update_count = head.update_count.saturating_sub(updates.len() as u64);
+                writes.push(rows::delete_updates(number));
             }
         }
         Ok(writes)

@@ -56,12 +56,12 @@ fn assignment() -> Assignment {
 
 fn token() -> Token {
     let used = TokenUse {
-        key: [5; 32],
+        key_hash: [5; 32],
         node: NodeId(2),
     };
     Token {
-        expires: NOW,
-        used: Some(used),
+        expires_at: NOW,
+        used_by: Some(used),
     }
 }
 
@@ -94,11 +94,11 @@ fn samples() -> Vec<(Row, &'static str)> {
     };
     let holder = NameHolder {
         node: NodeId(2),
-        key: None,
+        key_hash: None,
     };
     let departure = umbel_core::cluster::Departure {
-        at: Timestamp::from_millis(5),
-        heir: Some(NodeId(2)),
+        removed_at: Timestamp::from_millis(5),
+        successor: Some(NodeId(2)),
     };
     vec![
         (Row::Identity(identity), IDENTITY),

@@ -96,7 +96,7 @@ impl Group {
             || voters.len() == 1;
         let due = if is_urgent {
             let since = *timers.leader_lost_at.get_or_insert(now);
-            since.plus(self.stagger(&voters, leader))
+            since.plus(self.campaign_delay(&voters, leader))
         } else {
             let wait = self.random_timeout();
             let fallback_at = *timers
@@ -104,7 +104,7 @@ impl Group {
                 .get_or_insert_with(|| now.plus(wait));
             // Without a known leader, there is no reason for the extra wait.
             leader.map_or(fallback_at, |_| {
-                fallback_at.max(timers.vote_blocked_until.plus(self.allowance(now)))
+                fallback_at.max(timers.vote_blocked_until.plus(self.overload_allowance(now)))
             })
         };
 
@@ -140,8 +140,8 @@ impl Group {
         };
 
         // After an incomplete transfer, the followers would follow this leader forever.
-        let is_over = self.leads_on_probation(leader, members) || self.lease.is_yielded(leader);
-        if is_over && !self.fenced.load(Ordering::Acquire) {
+        let must_yield = self.leads_on_probation(leader, members) || self.lease.is_yielded(leader);
+        if must_yield && !self.fenced.load(Ordering::Acquire) {
             let yielded_at = *timers.yielded_at.get_or_insert(now);
             if now.since(yielded_at) > self.config.election_min {
                 return TickAction::StepDown;
@@ -165,7 +165,7 @@ impl Group {
         let silence_max = self.config.election_max.saturating_mul(2);
         let time_without_lease = now.since(timers.last_timely_ack.max(leading_since));
         if now.since(last_contact) > silence_max
-            && time_without_lease > silence_max + self.allowance(now)
+            && time_without_lease > silence_max + self.overload_allowance(now)
         {
             return TickAction::StepDown;
         }
@@ -173,7 +173,7 @@ impl Group {
     }
 
     /// Extra silence that is tolerated while this node is overloaded.
-    fn allowance(&self, now: BootInstant) -> Duration {
+    fn overload_allowance(&self, now: BootInstant) -> Duration {
         let health = self.mux.as_ref().map(|mux| mux.transport().local_health());
         let multiplier = health.map_or(1, |health| health.multiplier(now));
         let leases = 2 * multiplier.saturating_sub(1);
@@ -188,7 +188,7 @@ impl Group {
         members: &Membership<u64, EmptyNode>,
         now: BootInstant,
     ) {
-        let has_lease = self.lease.holds(leader, members, now);
+        let has_lease = self.lease.is_valid(leader, members, now);
         let yielded = self.fenced.load(Ordering::Acquire) || self.lease.is_yielded(leader);
         if timers.had_lease && !has_lease && !yielded {
             counter!(names::LEASES_LOST).increment(1);
@@ -250,7 +250,7 @@ impl Group {
         let is_busy = self.write_lock.try_lock().is_err()
             || self.is_quarantined()
             || self.server_metrics.has_changed().is_err();
-        if self.followers.is_for_openraft(is_busy) {
+        if self.followers.advance_heartbeat_cycle(is_busy) {
             return false;
         }
 
@@ -261,7 +261,7 @@ impl Group {
         let leader = vote.leader_id;
         let mut all_sent = true;
         let members = members.membership();
-        let for_learners = self.followers.is_for_learners();
+        let for_learners = self.followers.is_learner_heartbeat_due();
         let voters: Vec<u64> = members.voter_ids().collect();
 
         for (node, _) in members.nodes() {
@@ -392,7 +392,13 @@ impl Group {
         }
 
         while let Some(joined) = requests.join_next().await {
-            if let Ok((voter, Ok(RaftResponse::WouldVote { yes: true, .. }))) = joined {
+            if let Ok((
+                voter,
+                Ok(RaftResponse::WouldVote {
+                    is_granted: true, ..
+                }),
+            )) = joined
+            {
                 granted.insert(voter);
                 if is_quorum(&members, &granted) {
                     return true;
@@ -403,7 +409,7 @@ impl Group {
     }
 
     /// Campaign delay by this voter's rank.
-    fn stagger(&self, voters: &BTreeSet<u64>, leader: Option<LeaderId<u64>>) -> Duration {
+    fn campaign_delay(&self, voters: &BTreeSet<u64>, leader: Option<LeaderId<u64>>) -> Duration {
         let priority = |voter: u64| {
             let mut hasher = DefaultHasher::new();
             (self.id.0, voter).hash(&mut hasher);

@@ -32,7 +32,7 @@ pub struct Members {
     /// The group is in joint consensus. An interrupted change must be requested again.
     pub joint: bool,
     /// The voters that joint consensus adds. The group still needs a quorum of the others.
-    pub incoming: BTreeSet<NodeId>,
+    pub new_voters: BTreeSet<NodeId>,
     /// Nodes that have all entries but a few. Only the owner knows; empty elsewhere.
     pub caught_up: BTreeSet<NodeId>,
 }
@@ -43,7 +43,7 @@ pub enum Changed {
     /// The membership was changed.
     Done,
     /// The membership already matched.
-    Already,
+    Unchanged,
 }
 
 /// A membership change or transfer that failed or is incomplete. It is safe to retry.
@@ -131,7 +131,7 @@ impl Group {
         let old_voters = members.get_joint_config().first()?;
         let incoming = voters.iter().filter(|node| !old_voters.contains(&node.0));
         Some(Members {
-            incoming: incoming.copied().collect(),
+            new_voters: incoming.copied().collect(),
             voters,
             learners,
             joint: members.get_joint_config().len() > 1,
@@ -144,7 +144,7 @@ impl Group {
         let members = Arc::clone(&self.server_metrics.borrow().membership_config);
         let voters = members.membership().get_joint_config().iter();
         ReplicaLog {
-            last: self
+            last_log_id: self
                 .last_id()
                 .map(|id| (id.leader_id.term, NodeId(id.leader_id.node_id), id.index)),
             voters: voters
@@ -193,7 +193,7 @@ impl Group {
                 .await?
             {
                 let changed = if step == 0 {
-                    Changed::Already
+                    Changed::Unchanged
                 } else {
                     Changed::Done
                 };

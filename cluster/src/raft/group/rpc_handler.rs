@@ -148,7 +148,7 @@ impl Group {
         }
 
         let accepted = if self.log.admits(WritePurpose::Maintenance).is_ok() {
-            needed_to_serve(&request.entries)
+            essential_entry_count(&request.entries)
         } else {
             0
         };
@@ -205,7 +205,9 @@ impl Group {
         if response.vote_granted {
             // End all earlier leaderships, even if openraft has not reported that yet.
             self.lease.relinquish(preceding_leader(candidate));
-            self.timers.lock().released(preceding_leader(candidate));
+            self.timers
+                .lock()
+                .on_leader_released(preceding_leader(candidate));
         }
         drop(suspension);
         rpc::to_vote_response(&response)
@@ -213,7 +215,7 @@ impl Group {
 
     fn handle_pre_vote(&self, last: Option<WireLogId>, may_vote: bool) -> RaftResponse {
         let deny = |after_millis| RaftResponse::WouldVote {
-            yes: false,
+            is_granted: false,
             after_millis,
         };
 
@@ -234,7 +236,7 @@ impl Group {
         }
 
         RaftResponse::WouldVote {
-            yes: true,
+            is_granted: true,
             after_millis: 0,
         }
     }
@@ -284,7 +286,7 @@ impl Group {
         if result.is_err() {
             self.quarantine_if_stopped();
         }
-        self.timers.lock().released(leader);
+        self.timers.lock().on_leader_released(leader);
         result.is_ok_and(|response| response.is_conflict())
     }
 
@@ -303,7 +305,7 @@ impl Group {
 
 /// Number of entries that a new leader needs replicated to serve reads: those up to its blank
 /// entry. Without them, a shard would have no owner when all disks are full.
-fn needed_to_serve(entries: &[Entry]) -> usize {
+fn essential_entry_count(entries: &[Entry]) -> usize {
     let is_command = |entry: &Entry| matches!(entry.payload, EntryPayload::Normal(_));
     let last = entries.iter().rposition(|entry| !is_command(entry));
     let required_count = last.map_or(0, |last| last + 1);

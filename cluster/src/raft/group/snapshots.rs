@@ -16,7 +16,7 @@ impl Group {
     /// Takes a snapshot, stores the checkpoint and purges the log, keeping a tail for lagging
     /// peers. `purge_all` keeps only the minimum tail.
     pub(crate) async fn snapshot(&self, purge_all: bool) -> Result<(), Damage> {
-        let tail = self.tail(purge_all);
+        let tail = self.retained_entries(purge_all);
         let to_damage = |operation: &str, error: &dyn fmt::Display| {
             Damage::new(format!("{operation} of shard {}: {error}", self.id))
         };
@@ -102,7 +102,7 @@ impl Group {
     }
 
     /// Number of entries to keep, if below openraft's own setting.
-    fn tail(&self, purge_all: bool) -> Option<u64> {
+    fn retained_entries(&self, purge_all: bool) -> Option<u64> {
         let policy = self.config.snapshots;
         self.mux.as_ref()?;
         if purge_all {
@@ -113,7 +113,7 @@ impl Group {
         let entries = progress
             .applied
             .saturating_sub(progress.snapshot.unwrap_or(0));
-        let bytes_per_entry = progress.fresh_bytes / entries.max(1);
+        let bytes_per_entry = progress.bytes_since_snapshot / entries.max(1);
         let tail = policy.peer_tail_bytes.checked_div(bytes_per_entry)?;
         (tail < policy.peer_tail_entries).then_some(tail.max(policy.tail_entries))
     }

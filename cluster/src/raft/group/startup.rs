@@ -52,7 +52,7 @@ impl Opening {
         if self.with_peers {
             match recover::finish_install(shard, state, log, &store)? {
                 InstallStatus::Settled => {},
-                InstallStatus::Committed(id) => store.trust_upto(id),
+                InstallStatus::Committed(id) => store.mark_committed_up_to(id),
                 InstallStatus::Installed => store = self.log_store()?,
             }
         }

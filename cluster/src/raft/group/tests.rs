@@ -74,7 +74,7 @@ impl Node {
 
     async fn start(&self) -> Group {
         let group = self.try_start().await.expect("starts");
-        timeout(TEST_TIMEOUT, group.settled())
+        timeout(TEST_TIMEOUT, group.wait_for_self_election())
             .await
             .expect("owns the shard");
         group

@@ -143,7 +143,7 @@ impl Timers {
 
     /// Ends the promise to leaders up to `released_leader` after a granted vote or a release, and
     /// resets the election timers.
-    pub(super) fn released(&mut self, released_leader: LeaderId<u64>) {
+    pub(super) fn on_leader_released(&mut self, released_leader: LeaderId<u64>) {
         if self
             .last_append
             .is_none_or(|(last_leader, _)| last_leader <= released_leader)

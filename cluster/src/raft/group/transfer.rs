@@ -214,7 +214,7 @@ impl Group {
         successor: NodeId,
         deadline: Instant,
     ) -> Result<(), ChangeError> {
-        while !mux.verified_peers().has_mutually(successor) {
+        while !mux.verified_peers().is_mutually_verified(successor) {
             if Instant::now() >= deadline {
                 return Err(ChangeError::Unreachable(successor));
             }

@@ -78,7 +78,7 @@ fn response_wire_format_is_stable() {
         ),
         (
             RaftResponse::WouldVote {
-                yes: true,
+                is_granted: true,
                 after_millis: 300,
             },
             "0201fb2c01",
@@ -96,7 +96,7 @@ fn frame_wire_format_is_stable() {
     let envelope = |answer| Envelope {
         id: 9,
         group: 3,
-        answer,
+        is_response: answer,
         body: Bytes::from_static(b"ab"),
     };
     let frame = encode_frame(&[envelope(false), envelope(true)]);

@@ -40,14 +40,17 @@ enum TransferRequest {
     /// Requests the resume offset.
     Begin(SnapshotRef),
     /// The next chunk and its checksum.
-    Piece {
-        which: SnapshotRef,
+    Chunk {
+        snapshot: SnapshotRef,
         offset: u64,
         crc: u32,
         bytes: Bytes,
     },
     /// Ends the transfer and installs the snapshot under the leader's vote.
-    Finish { which: SnapshotRef, vote: WireVote },
+    Finish {
+        snapshot: SnapshotRef,
+        vote: WireVote,
+    },
 }
 
 /// Identifies a snapshot.
@@ -61,7 +64,7 @@ struct SnapshotRef {
 #[derive(Debug, Serialize, Deserialize)]
 enum TransferResponse {
     /// Number of bytes received.
-    Have(u64),
+    BytesReceived(u64),
     /// The snapshot was processed. Carries the receiver's vote, which may name another leader.
     Done(WireVote),
 }
@@ -84,7 +87,7 @@ pub(crate) async fn send(
     };
     let snapshot_ref = SnapshotRef {
         group,
-        id: id_of(&mark.map_err(|error| error.to_string())?, source.length()),
+        id: snapshot_id(&mark.map_err(|error| error.to_string())?, source.length()),
         length: source.length(),
     };
 
@@ -101,7 +104,7 @@ pub(crate) async fn send(
     match sender
         .call(
             &TransferRequest::Finish {
-                which: snapshot_ref,
+                snapshot: snapshot_ref,
                 vote,
             },
             INSTALL_TIMEOUT,
@@ -109,12 +112,14 @@ pub(crate) async fn send(
         .await?
     {
         TransferResponse::Done(vote) => Ok(SnapshotResponse::new(vote.into())),
-        TransferResponse::Have(_) => Err("the receiver has an incomplete snapshot".to_owned()),
+        TransferResponse::BytesReceived(_) => {
+            Err("the receiver has an incomplete snapshot".to_owned())
+        },
     }
 }
 
 /// Derives an ID that is equal on all nodes for the same rows at the same index.
-fn id_of(mark: &AppliedMark, length: u64) -> u64 {
+fn snapshot_id(mark: &AppliedMark, length: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     (mark.index, mark.digest.0, &mark.meta, length).hash(&mut hasher);
     hasher.finish()
@@ -144,7 +149,7 @@ impl Sender {
             };
 
             match outcome {
-                Ok(TransferResponse::Have(received_bytes)) => {
+                Ok(TransferResponse::BytesReceived(received_bytes)) => {
                     offset = Some(received_bytes);
                     retries = 0;
                 },
@@ -170,8 +175,8 @@ impl Sender {
         let bytes = blocking(move || source.read_at(offset, CHUNK_BYTES)).await?;
         let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
 
-        let request = TransferRequest::Piece {
-            which: snapshot_ref,
+        let request = TransferRequest::Chunk {
+            snapshot: snapshot_ref,
             offset,
             crc: crc32fast::hash(&bytes),
             bytes,
@@ -216,8 +221,8 @@ mod tests {
             length: 7,
         };
         let vote = WireVote::from(Vote::new_committed(4, 2));
-        let piece = TransferRequest::Piece {
-            which,
+        let piece = TransferRequest::Chunk {
+            snapshot: which,
             offset: 5,
             crc: 6,
             bytes: Bytes::from_static(b"ab"),
@@ -225,10 +230,13 @@ mod tests {
         assert_golden(&TransferRequest::Begin(which), "0003fb2c0107");
         assert_golden(&piece, "0103fb2c01070506026162");
         assert_golden(
-            &TransferRequest::Finish { which, vote },
+            &TransferRequest::Finish {
+                snapshot: which,
+                vote,
+            },
             "0203fb2c0107040201",
         );
-        assert_golden(&TransferResponse::Have(5), "0005");
+        assert_golden(&TransferResponse::BytesReceived(5), "0005");
         assert_golden(&TransferResponse::Done(vote), "01040201");
     }
 }

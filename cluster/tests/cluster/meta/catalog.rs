@@ -21,7 +21,7 @@ fn change(of: &str, verb: Verb) -> Change {
         name: name(of),
         verb,
         conditions: Conditions::default(),
-        by: "test".to_owned(),
+        caller: "test".to_owned(),
     }
 }
 

@@ -97,7 +97,7 @@ impl TestCluster {
             let expected = if nodes > 1 {
                 Changed::Done
             } else {
-                Changed::Already
+                Changed::Unchanged
             };
             assert_eq!(changed.await.expect("members change"), expected);
         }

@@ -29,7 +29,7 @@ async fn spread(world: &TestCluster) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement of minutes"]
 async fn failover() {
-    let net = MemoryNet::with(Limits::default(), Timing::default());
+    let net = MemoryNet::with_config(Limits::default(), Timing::default());
     let mut world = TestCluster::over(net, 3, SHARDS, |_| {}).await;
     let mut took = Vec::new();
     for kill in 0..KILLS {
@@ -83,7 +83,7 @@ fn cpu() -> Duration {
 #[ignore = "a measurement of minutes"]
 async fn idle() {
     for shards in [16, 64, 256] {
-        let net = MemoryNet::with(Limits::default(), Timing::default());
+        let net = MemoryNet::with_config(Limits::default(), Timing::default());
         let world = TestCluster::over(net, 3, shards, |_| {}).await;
         spread(&world).await;
         sleep(Duration::from_secs(3)).await;

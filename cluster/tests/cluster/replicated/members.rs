@@ -52,7 +52,7 @@ async fn a_slow_transfer_hook_can_write_and_the_transfer_succeeds() {
         let shards = weak.upgrade().expect("running");
         Box::pin(async move {
             sleep(Duration::from_secs(3)).await;
-            let writes = vec![Write::put(Table::Queue, "last", "1")];
+            let writes = vec![Write::put(Table::Queue, "last", "1".into())];
             assert_eq!(shards.propose(shard, term, writes).await, Ok(()));
             Box::new(()) as TransferGuard
         })
@@ -170,7 +170,7 @@ async fn f28_membership_changes_under_writes_and_the_owner_leaves_last() {
     }
     let shards = Arc::clone(&world.at(owner).shards);
     let again = shards.change_members(SHARD, target, set(&[])).await;
-    assert_eq!(again, Ok(Changed::Already));
+    assert_eq!(again, Ok(Changed::Unchanged));
 }
 
 /// A node that just started cannot be elected yet, so the shard must stay with its owner until

@@ -203,7 +203,7 @@ impl ParseState {
     }
 
     /// Returns the next number: the pre-scanned one if available, else `parsed`.
-    fn number(&self, parsed: impl Into<serde_json::Number>) -> Json {
+    fn next_number(&self, parsed: impl Into<serde_json::Number>) -> Json {
         let (total, precise_count) = self.number_counts.get();
         match self.numbers.get(precise_count) {
             Some((index, number)) if *index == total => {
@@ -246,16 +246,16 @@ impl<'de> Visitor<'de> for JsonSeed<'_> {
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<Json, E> {
-        Ok(self.0.number(value))
+        Ok(self.0.next_number(value))
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<Json, E> {
-        Ok(self.0.number(value))
+        Ok(self.0.next_number(value))
     }
 
     fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Json, E> {
         serde_json::Number::from_f64(value)
-            .map(|number| self.0.number(number))
+            .map(|number| self.0.next_number(number))
             .ok_or_else(|| E::custom("number out of range"))
     }
 

@@ -33,8 +33,8 @@ impl Sheet {
         loop {
             let rest = self.text.get(cursor.offset..)?;
             let first_line = rest.lines().next()?;
-            let row =
-                split(first_line, self.delimiter()).or_else(|| self.split_multiline(rest, columns));
+            let row = split_row(first_line, self.delimiter())
+                .or_else(|| self.split_multiline(rest, columns));
             let bytes = row.as_ref().map_or(first_line.len(), |row| row.bytes);
 
             let line = cursor.lines_read + 1;
@@ -55,21 +55,21 @@ impl Sheet {
     /// Reads a row with line breaks in its cells, unless its lines look like rows of their own.
     fn split_multiline(&self, text: &str, columns: usize) -> Option<Split> {
         let window = text.get(..text.floor_char_boundary(MULTILINE_BYTES_MAX))?;
-        let row = split(window, self.delimiter())?;
-        let is_cut = row.bytes == window.len() && window.len() < text.len();
+        let row = split_row(window, self.delimiter())?;
+        let is_truncated = row.bytes == window.len() && window.len() < text.len();
 
         let lines = window.get(..row.bytes)?.lines();
-        let count = lines.clone().count();
+        let line_count = lines.clone().count();
         let is_full = |line: &&str| line.split(self.delimiter()).count() >= columns;
         // With two columns, the second line of an address would pass for a row.
         let swallows_rows =
-            lines.filter(is_full).count() * 2 > count && (columns != 2 || count > 2);
-        (!is_cut && !swallows_rows).then_some(row)
+            lines.filter(is_full).count() * 2 > line_count && (columns != 2 || line_count > 2);
+        (!is_truncated && !swallows_rows).then_some(row)
     }
 }
 
 /// Splits the first row of `text`. Returns `None` if a quote does not close at the end of its cell.
-fn split(text: &str, delimiter: char) -> Option<Split> {
+fn split_row(text: &str, delimiter: char) -> Option<Split> {
     let mut cells = Vec::new();
     let mut rest = text;
     while cells.len() < COLUMNS_MAX {
@@ -94,11 +94,11 @@ fn split(text: &str, delimiter: char) -> Option<Split> {
 }
 
 fn closing_quote(text: &str) -> Option<usize> {
-    let mut quotes = text.match_indices('"').map(|(at, _)| at).peekable();
+    let mut quotes = text.match_indices('"').map(|(offset, _)| offset).peekable();
     loop {
-        let at = quotes.next()?;
-        if quotes.next_if_eq(&(at + 1)).is_none() {
-            return Some(at);
+        let offset = quotes.next()?;
+        if quotes.next_if_eq(&(offset + 1)).is_none() {
+            return Some(offset);
         }
     }
 }

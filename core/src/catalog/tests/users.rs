@@ -29,11 +29,11 @@ impl Fixture {
     fn log_in(&mut self, user: &str, session: &str, now: Timestamp) -> Vec<String> {
         let session_of = Session {
             user: name(user),
-            secret: Some("ab".repeat(32)),
-            previous: None,
+            secret_hash: Some("ab".repeat(32)),
+            previous_hash: None,
             csrf: "c".to_owned(),
             address: Some([10, 0, 0, 1].into()),
-            agent: Some("curl".to_owned()),
+            user_agent: Some("curl".to_owned()),
             created_at: now,
             expires_at: now + SESSION_IDLE_TIMEOUT,
         };
@@ -127,7 +127,7 @@ fn a_secret_is_redacted_and_kept_until_replaced_or_nulled() {
     let mut world = Fixture::default();
     let password = |world: &Fixture| {
         let anna = world.catalog.get(Kind::User, &name("anna"));
-        anna.and_then(|anna| User::from_resource(anna).password)
+        anna.and_then(|anna| User::from_resource(anna).password_hash)
     };
     // An export from another catalog has the placeholder, but no secret is stored here.
     world

@@ -116,8 +116,8 @@ fn a_concurrent_attachment_fails_the_deletion() {
     revision(world.decide(&revise(PolicyOperation::Attach)));
     let delete = Change {
         conditions: Conditions {
-            matches: Some(RevisionMatch::OneOf(vec![closed])),
-            differs: None,
+            if_match: Some(RevisionMatch::OneOf(vec![closed])),
+            if_none_match: None,
         },
         ..change(Kind::Policy, "lamps", Verb::Delete)
     };
@@ -172,12 +172,12 @@ fn certificates_are_looked_up_only_if_they_may_have_policies() {
         (named("lamps"), true),
     ] {
         world.put(Kind::Template, "factory", &spec).unwrap();
-        assert_eq!(may_attach(&world.catalog), may, "{spec}");
+        assert_eq!(may_attach_policies(&world.catalog), may, "{spec}");
     }
     world.put(Kind::Template, "factory", &template("")).unwrap();
     world.decide(&revise(PolicyOperation::Attach)).unwrap();
-    assert!(may_attach(&world.catalog));
+    assert!(may_attach_policies(&world.catalog));
     let delete = change(Kind::Policy, "lamps", Verb::Delete);
     world.decide(&delete).unwrap();
-    assert!(!may_attach(&world.catalog));
+    assert!(!may_attach_policies(&world.catalog));
 }

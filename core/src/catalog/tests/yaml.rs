@@ -1,6 +1,6 @@
 //! Anchors and numbers in YAML files.
 
-use super::document::respelled_numbers;
+use super::document::number_format_warnings;
 use super::*;
 
 #[test]
@@ -15,7 +15,7 @@ fn one_anchor_can_be_shared_by_thousands_of_resources() {
 #[test]
 fn a_number_that_loses_its_spelling_gets_a_warning() {
     let file = "same: [2.1, -5, 0012, \"2.10\", 1.2.3, 10m, 1.0]\nfirmware: 2.10\nother: [+15550100, 0x1F, 1e3]\n";
-    let warnings = respelled_numbers(file.as_bytes(), Format::Yaml);
+    let warnings = number_format_warnings(file.as_bytes(), Format::Yaml);
     assert_eq!(warnings.len(), 4, "{warnings:?}");
     assert!(
         warnings[0].starts_with("line 2: YAML reads `2.10` as the number 2.1."),

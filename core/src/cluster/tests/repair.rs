@@ -21,7 +21,7 @@ fn five_nodes() -> Cluster {
 
 fn replica(term: u64, index: u64, voters: &[&[u64]]) -> ReplicaState {
     ReplicaState::Running(ReplicaLog {
-        last: Some((term, NodeId(4), index)),
+        last_log_id: Some((term, NodeId(4), index)),
         voters: voters.iter().copied().map(ids).collect(),
         may_vote: true,
         is_owner: false,

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use super::{
-    Checked, SchemaError, fail, resolve,
+    Checked, SchemaError, fail, resolve_reference,
     validator::{Instance, STEP_COST, Validator, has_field},
 };
 use crate::json::{Json, JsonObject};
@@ -16,12 +16,16 @@ const REASONS_MAX: usize = 4;
 const DETAIL_CHARACTERS_MAX: usize = 300;
 
 impl Validator<'_> {
-    pub(super) fn applicators(&mut self, schema: &JsonObject, instance: Instance<'_>) -> Checked {
+    pub(super) fn check_applicators(
+        &mut self,
+        schema: &JsonObject,
+        instance: Instance<'_>,
+    ) -> Checked {
         for (keyword, argument) in schema.iter() {
             match (keyword.as_ref(), argument) {
                 ("$ref", Json::Text(reference)) => {
                     self.charge(16 * reference.len())?;
-                    let target = resolve(self.root, reference)
+                    let target = resolve_reference(self.root, reference)
                         .ok_or_else(|| SchemaError::new("`$ref` has no target"))?;
                     self.apply(target, instance)?;
                 },
@@ -37,12 +41,12 @@ impl Validator<'_> {
                 ("not", _) if is_new_violation(instance, |value| self.matches(argument, value)) => {
                     return fail("must not match the schema in `not`");
                 },
-                ("if", _) => self.conditional(schema, argument, instance)?,
+                ("if", _) => self.check_conditional(schema, argument, instance)?,
                 (
                     "dependencies" | "dependentRequired" | "dependentSchemas",
                     Json::Object(by_field),
                 ) => {
-                    self.dependencies(by_field, instance)?;
+                    self.check_dependencies(by_field, instance)?;
                 },
                 _ => {},
             }
@@ -159,7 +163,7 @@ impl Validator<'_> {
         Ok(())
     }
 
-    fn conditional(
+    fn check_conditional(
         &mut self,
         schema: &JsonObject,
         condition: &Json,
@@ -175,7 +179,7 @@ impl Validator<'_> {
         self.apply(branch, instance)
     }
 
-    fn dependencies(&mut self, by_field: &JsonObject, instance: Instance<'_>) -> Checked {
+    fn check_dependencies(&mut self, by_field: &JsonObject, instance: Instance<'_>) -> Checked {
         for (name, dependency) in by_field.iter() {
             self.charge(STEP_COST + name.len())?;
             if !has_field(instance.value, name) {
@@ -183,7 +187,7 @@ impl Validator<'_> {
             }
 
             if matches!(dependency, Json::Array(_)) {
-                self.require(dependency, instance)?;
+                self.check_required(dependency, instance)?;
             } else {
                 let skips_unchanged =
                     instance.skips_unchanged && instance.previous_field(name).is_some();

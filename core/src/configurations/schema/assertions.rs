@@ -11,7 +11,7 @@ use crate::json::{Json, JsonObject, Number, truncate_for_display};
 const COMPARISON_COST: usize = 8;
 
 impl Validator<'_> {
-    pub(super) fn assertions(&mut self, schema: &JsonObject, value: &Json) -> Checked {
+    pub(super) fn check_assertions(&mut self, schema: &JsonObject, value: &Json) -> Checked {
         self.charge(STEP_COST * schema.len())?;
         if let Some(types) = schema.get("type").map(Json::one_or_more) {
             self.charge(COMPARISON_COST * types.len())?;
@@ -40,7 +40,7 @@ impl Validator<'_> {
 
         match value {
             Json::Text(text) => self.text(schema, text),
-            Json::Number(number) => self.number(schema, number),
+            Json::Number(number) => self.check_number(schema, number),
             Json::Null | Json::Bool(_) | Json::Array(_) | Json::Object(_) => Ok(()),
         }
     }
@@ -65,7 +65,7 @@ impl Validator<'_> {
         Ok(())
     }
 
-    fn number(&mut self, schema: &JsonObject, number: &Number) -> Checked {
+    fn check_number(&mut self, schema: &JsonObject, number: &Number) -> Checked {
         type Comparison = fn(&f64, &f64) -> bool;
         let rules: [(&str, &str, Comparison); 4] = [
             ("minimum", "be at least", f64::ge),

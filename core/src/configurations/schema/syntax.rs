@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ptr};
 
-use super::{Checked, PATTERN_SIZE_MAX, SchemaError, fail, resolve};
+use super::{Checked, PATTERN_SIZE_MAX, SchemaError, fail, resolve_reference};
 use crate::{
     json::{Json, escape_token, truncate_for_display},
     rules::Regex,
@@ -148,7 +148,7 @@ pub(crate) fn check(schema: &Json, pointer: &str) -> Checked {
     while let Some(next) = checker.pending.pop() {
         checker
             .visit(&next, 0)
-            .map_err(|error| error.below(pointer))?;
+            .map_err(|error| error.prefixed_with(pointer))?;
     }
     Ok(())
 }
@@ -175,7 +175,7 @@ pub(crate) fn needs_0_4(schema: &Json) -> bool {
 
 impl<'a> Checker<'a> {
     fn visit(&mut self, current: &Subschema<'a>, depth: usize) -> Checked {
-        let reject = |detail: &str| Err(SchemaError::new(detail).below(&current.pointer));
+        let reject = |detail: &str| Err(SchemaError::new(detail).prefixed_with(&current.pointer));
 
         if matches!(current.schema, Json::Bool(_))
             || self.finished.contains(&ptr::from_ref(current.schema))
@@ -195,7 +195,7 @@ impl<'a> Checker<'a> {
             let pointer = format!("{}/{}", current.pointer, escape_token(keyword));
             let children = self
                 .subschemas(keyword, value, &pointer)
-                .map_err(|error| error.below(&pointer))?;
+                .map_err(|error| error.prefixed_with(&pointer))?;
             if IN_PLACE.contains(&keyword.as_ref()) {
                 children
                     .iter()
@@ -224,7 +224,7 @@ impl<'a> Checker<'a> {
         let shape = shape_of(keyword)?;
         match (shape, value) {
             (Shape::Reference, Json::Text(reference)) => {
-                let Some(schema) = resolve(self.root, reference) else {
+                let Some(schema) = resolve_reference(self.root, reference) else {
                     let display_text = truncate_for_display(reference);
                     return fail(format!(
                         "`{display_text}` is not a location in this schema: copy the target into `$defs`, and use `#/$defs/NAME`"

@@ -66,7 +66,7 @@ impl<'s> Validator<'s> {
     /// Validates only the parts of `value` that differ from `before`, so that old data blocks no
     /// update. A null field is a removal and counts as missing.
     pub(crate) fn validate(&mut self, before: Option<&Json>, value: &Json) -> Checked {
-        let result = self.change(self.root, before, value, true);
+        let result = self.check_change(self.root, before, value, true);
         self.charge(0)?;
         result
     }
@@ -79,7 +79,7 @@ impl<'s> Validator<'s> {
         Ok(())
     }
 
-    fn change(
+    fn check_change(
         &mut self,
         schema: &Json,
         before: Option<&Json>,
@@ -92,7 +92,7 @@ impl<'s> Validator<'s> {
 
         let before =
             before.filter(|before| matches!((before, value), (Json::Object(_), Json::Object(_))));
-        self.apply_apart(
+        self.apply_isolated(
             schema,
             Instance {
                 value,
@@ -115,7 +115,7 @@ impl<'s> Validator<'s> {
     }
 
     /// Like [`Self::apply`], but marks no field as evaluated.
-    pub(super) fn apply_apart(&mut self, schema: &Json, instance: Instance<'_>) -> Checked {
+    pub(super) fn apply_isolated(&mut self, schema: &Json, instance: Instance<'_>) -> Checked {
         let start = self.evaluated.len();
         let result = self.apply(schema, instance);
         self.evaluated.truncate(start);
@@ -123,7 +123,7 @@ impl<'s> Validator<'s> {
     }
 
     pub(super) fn matches(&mut self, schema: &Json, value: &Json) -> bool {
-        self.apply_apart(schema, Instance::new(value)).is_ok()
+        self.apply_isolated(schema, Instance::new(value)).is_ok()
     }
 
     pub(super) fn apply(&mut self, schema: &Json, instance: Instance<'_>) -> Checked {
@@ -142,10 +142,10 @@ impl<'s> Validator<'s> {
         let start = self.evaluated.len();
         self.depth += 1;
         let result = self
-            .assertions(schema, instance.value)
-            .and_then(|()| self.applicators(schema, instance))
-            .and_then(|()| self.items(schema, instance.value))
-            .and_then(|()| self.fields(schema, instance, start));
+            .check_assertions(schema, instance.value)
+            .and_then(|()| self.check_applicators(schema, instance))
+            .and_then(|()| self.check_items(schema, instance.value))
+            .and_then(|()| self.check_fields(schema, instance, start));
         self.depth -= 1;
         if result.is_err() {
             self.evaluated.truncate(start);
@@ -154,7 +154,12 @@ impl<'s> Validator<'s> {
     }
 
     /// `start` is the length of `evaluated` before this schema.
-    fn fields(&mut self, schema: &JsonObject, instance: Instance<'_>, start: usize) -> Checked {
+    fn check_fields(
+        &mut self,
+        schema: &JsonObject,
+        instance: Instance<'_>,
+        start: usize,
+    ) -> Checked {
         let Json::Object(fields) = instance.value else {
             return Ok(());
         };
@@ -162,7 +167,7 @@ impl<'s> Validator<'s> {
         let present = || fields.iter().filter(|(_, value)| **value != Json::Null);
         self.charge(fields.iter().map(|(name, _)| STEP_COST + name.len()).sum())?;
         if let Some(names) = schema.get("required") {
-            self.require(names, instance)?;
+            self.check_required(names, instance)?;
         }
 
         let before = instance.before.and_then(Json::as_object);
@@ -223,7 +228,7 @@ impl<'s> Validator<'s> {
         }
 
         for subschema in subschemas {
-            match self.change(subschema, before, value, parent.skips_unchanged) {
+            match self.check_change(subschema, before, value, parent.skips_unchanged) {
                 Err(_) if is_forbidden => return fail("the schema does not allow this field"),
                 result => result?,
             }
@@ -232,7 +237,7 @@ impl<'s> Validator<'s> {
         Ok(())
     }
 
-    pub(super) fn require(&mut self, names: &Json, instance: Instance<'_>) -> Checked {
+    pub(super) fn check_required(&mut self, names: &Json, instance: Instance<'_>) -> Checked {
         if instance.before.is_some() {
             return Ok(());
         }
@@ -245,7 +250,7 @@ impl<'s> Validator<'s> {
         Ok(())
     }
 
-    fn items(&mut self, schema: &JsonObject, value: &Json) -> Checked {
+    fn check_items(&mut self, schema: &JsonObject, value: &Json) -> Checked {
         let Json::Array(items) = value else {
             return Ok(());
         };
@@ -273,7 +278,7 @@ impl<'s> Validator<'s> {
         for (index, item) in items.iter().enumerate() {
             let locate_error = |error: SchemaError| error.in_field(&index.to_string());
             if let Some(subschema) = prefix.get(index).or(rest) {
-                self.apply_apart(subschema, Instance::new(item))
+                self.apply_isolated(subschema, Instance::new(item))
                     .map_err(locate_error)?;
             }
             if must_be_unique
@@ -287,10 +292,10 @@ impl<'s> Validator<'s> {
             self.charge(0)?;
         }
 
-        self.contains(schema, items)
+        self.check_contains(schema, items)
     }
 
-    fn contains(&mut self, schema: &JsonObject, items: &[Json]) -> Checked {
+    fn check_contains(&mut self, schema: &JsonObject, items: &[Json]) -> Checked {
         let Some(subschema) = schema.get("contains") else {
             return Ok(());
         };

@@ -20,7 +20,8 @@ struct StoredRef<'a> {
     site: Option<&'a str>,
     region: Option<&'a str>,
     tags: Tags<'a>,
-    free: &'a BTreeMap<String, String>,
+    #[serde(rename = "free")]
+    free_form: &'a BTreeMap<String, String>,
 }
 
 /// Serializes hidden tags first, which matches their sort order.
@@ -58,14 +59,18 @@ impl Attributes {
         if let Some(usage) = &self.unattached_use {
             put("used", "unattached", usage.as_str());
         }
-        if let Some(Ok(state)) = self.relayed.as_ref().map(serde_json::to_string) {
+        if let Some(Ok(state)) = self.relay_state.as_ref().map(serde_json::to_string) {
             put("via", "relay", &state);
         }
-        if self.unversioned > 0 {
-            put("count", "unversioned", &self.unversioned.to_string());
+        if self.unversioned_revisions > 0 {
+            put(
+                "count",
+                "unversioned",
+                &self.unversioned_revisions.to_string(),
+            );
         }
 
-        for (version, hash) in &self.derived.issued {
+        for (version, hash) in &self.derived.issued_hashes {
             put("issued", &version.to_string(), &format!("{hash:x}"));
         }
         for (name, values) in &self.derived.fields {
@@ -89,11 +94,13 @@ impl Attributes {
             ("used", "unattached") => {
                 self.unattached_use = Some(UnattachedUse::from_certificate_id(value));
             },
-            ("via", "relay") => self.relayed = Some(serde_json::from_str(value).ok()?),
-            ("count", "unversioned") => self.unversioned = value.parse().ok()?,
+            ("via", "relay") => self.relay_state = Some(serde_json::from_str(value).ok()?),
+            ("count", "unversioned") => self.unversioned_revisions = value.parse().ok()?,
             ("issued", version) => {
                 let hash = u32::from_str_radix(value, 16).ok()?;
-                self.derived.issued.insert(version.parse().ok()?, hash);
+                self.derived
+                    .issued_hashes
+                    .insert(version.parse().ok()?, hash);
             },
             ("field", name) => {
                 let values = value.split('\n').map(str::to_owned);
@@ -127,7 +134,7 @@ impl Serialize for Attributes {
                 hidden: self.hidden_tags(),
                 tags: &self.tags,
             },
-            free: &self.free,
+            free_form: &self.free_form,
         };
         stored.serialize(serializer)
     }
@@ -139,7 +146,8 @@ pub(super) struct Stored {
     site: Option<String>,
     region: Option<String>,
     tags: BTreeMap<String, String>,
-    free: BTreeMap<String, String>,
+    #[serde(rename = "free")]
+    free_form: BTreeMap<String, String>,
 }
 
 impl From<Stored> for Attributes {
@@ -149,14 +157,14 @@ impl From<Stored> for Attributes {
             site,
             region,
             mut tags,
-            free,
+            free_form,
         } = stored;
 
         let mut attributes = Self {
             device_type,
             site,
             region,
-            free,
+            free_form,
             ..Self::default()
         };
         tags.retain(|name, value| attributes.decode_hidden_tag(name, value).is_none());
@@ -205,8 +213,8 @@ mod tests {
                     .map(|name| Name::parse(name).unwrap())
                     .collect(),
                 tags,
-                free,
-                unversioned,
+                free_form: free,
+                unversioned_revisions: unversioned,
                 ..Attributes::default()
             },
         )
@@ -223,7 +231,7 @@ mod tests {
         let mut attributes = Attributes::default().patched(&patch.into()).unwrap();
         attributes
             .derived
-            .issued
+            .issued_hashes
             .insert("v1.0".parse().unwrap(), 255);
         attributes
             .derived
@@ -253,13 +261,13 @@ mod tests {
 
         #[test]
         fn without_groups_it_is_written_as_release_0_1_writes_it(original in attributes()) {
-            let original = Attributes { groups: BTreeSet::new(), unversioned: 0, ..original };
+            let original = Attributes { groups: BTreeSet::new(), unversioned_revisions: 0, ..original };
             let old = Old {
                 device_type: original.device_type.clone(),
                 site: original.site.clone(),
                 region: original.region.clone(),
                 tags: original.tags.clone(),
-                free: original.free.clone(),
+                free: original.free_form.clone(),
             };
             prop_assert_eq!(text(&old), text(&original));
         }

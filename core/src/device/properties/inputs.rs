@@ -26,7 +26,7 @@ pub(super) enum TestEvent {
     Heartbeat(HeartbeatSender),
     /// The heartbeat timeout elapses.
     Silence,
-    Heard {
+    Activity {
         ago: usize,
     },
     /// The n-th scheduled timer fires, possibly early or repeatedly.
@@ -74,7 +74,7 @@ pub(super) fn test_event() -> impl Strategy<Value = TestEvent> {
         2 => age.clone().prop_map(|age| TestEvent::GatewayLost { ago: age }),
         2 => heartbeat_sender().prop_map(TestEvent::Heartbeat),
         2 => Just(TestEvent::Silence),
-        1 => age.prop_map(|age| TestEvent::Heard { ago: age }),
+        1 => age.prop_map(|age| TestEvent::Activity { ago: age }),
         4 => (0_usize..6).prop_map(TestEvent::Timer),
         4 => prop_oneof![1_u64..40, Just(3600)].prop_map(TestEvent::Wait),
         1 => Just(TestEvent::Crash),

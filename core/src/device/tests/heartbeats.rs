@@ -8,7 +8,7 @@ fn own_heartbeat() -> Input {
     Input::Heartbeat(Heartbeat {
         principal: "cert-1".to_owned(),
         ip: "10.0.0.7".to_owned(),
-        speaker: HeartbeatSender::Itself,
+        sender: HeartbeatSender::Itself,
     })
 }
 
@@ -102,7 +102,7 @@ fn only_a_devices_own_heartbeat_creates_its_record() {
         Some(&Reply::NotFound)
     );
     let claim = Input::Heartbeat(Heartbeat {
-        speaker: HeartbeatSender::Claim,
+        sender: HeartbeatSender::Claim,
         ..Heartbeat::default()
     });
     bench.feed(claim);

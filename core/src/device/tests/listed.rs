@@ -40,13 +40,13 @@ fn attributes_are_merged_and_counted() {
         .map(|(key, value)| (key.as_str(), value.as_str()))
         .collect();
     assert_eq!(tags, [("b", "2"), ("c", "3")]);
-    assert_eq!(attributes.free["rack"], "7");
+    assert_eq!(attributes.free_form["rack"], "7");
     let step = patch(&mut bench, r#"{"attributes":null}"#, Some(1));
     assert_eq!(
         step.reply(),
         Some(&Reply::PreconditionFailed { revision: 2 })
     );
-    assert!(!bench.record().attributes.free.is_empty());
+    assert!(!bench.record().attributes.free_form.is_empty());
 }
 
 #[test]

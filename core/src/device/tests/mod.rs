@@ -121,7 +121,7 @@ impl Step {
     /// Returns the last scheduled timer as an input.
     fn timer(&self) -> Input {
         let timers = self.0.effects.iter().filter_map(|effect| match effect {
-            Effect::Schedule { what, .. } => Some(*what),
+            Effect::Schedule { timer: what, .. } => Some(*what),
             Effect::Persist(_)
             | Effect::Reply(_)
             | Effect::Publish(_)
@@ -182,7 +182,7 @@ fn effect_label(effect: &Effect) -> String {
         Effect::PublishWill { .. } => "will",
         Effect::EndSession { .. } => "end session",
         Effect::Evict { .. } => "evict",
-        Effect::Schedule { after, what } => {
+        Effect::Schedule { after, timer: what } => {
             let what = match what {
                 Timer::GraceExpired { .. } => "grace",
                 Timer::SessionExpiry { .. } => "expiry",

@@ -56,7 +56,7 @@ fn a_gateway_that_was_not_lost_brings_its_clients_back() {
     let mut bench = Fixture::new("d");
     let epoch = bench.connect(default_connect()).opened().epoch;
     let grace = bench.feed(Input::GatewayLost { epoch }).timer();
-    bench.feed(Input::Heard { epoch });
+    bench.feed(Input::Activity { epoch });
     assert_eq!(bench.presence(), (Presence::Online, "HEARD_AGAIN"));
     bench.wait(60);
     assert!(bench.feed(grace).is_noop());
@@ -85,7 +85,7 @@ fn a_lost_connection_gets_a_new_grace_period_if_its_gateway_is_alive() {
     assert!(bench.feed(old).is_noop());
     let step = bench.feed(Input::GatewayLost { epoch });
     assert_eq!(step.effect_labels(), ["grace in 30"]);
-    bench.feed(Input::Heard { epoch });
+    bench.feed(Input::Activity { epoch });
     assert_eq!(bench.presence(), (Presence::Online, "HEARD_AGAIN"));
     assert!(bench.feed(step.timer()).is_noop());
 }

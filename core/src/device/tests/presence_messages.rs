@@ -4,7 +4,10 @@ use super::*;
 use crate::{device::Announcement, ids::SessionEpoch};
 
 fn announcement_input(is_online: bool, through: Option<SessionEpoch>) -> Input {
-    Input::Announced(Announcement { is_online, through })
+    Input::Announced(Announcement {
+        is_online,
+        connection_epoch: through,
+    })
 }
 
 #[test]

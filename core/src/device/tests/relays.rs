@@ -37,7 +37,7 @@ impl Fixture {
     }
 
     fn forget_relay(&mut self) {
-        self.record.as_mut().unwrap().attributes.relayed = None;
+        self.record.as_mut().unwrap().attributes.relay_state = None;
     }
 
     fn check_relay(&mut self, status: RelayStatus) -> Step {

@@ -43,7 +43,7 @@ fn a_will_is_persisted_until_its_publication_is_confirmed() {
 
 fn will_timer(step: &Step) -> Input {
     let found = step.0.effects.iter().find_map(|effect| {
-        let Effect::Schedule { what, .. } = effect else {
+        let Effect::Schedule { timer: what, .. } = effect else {
             return None;
         };
         matches!(what, Timer::WillDue { .. }).then_some(Input::Timer(*what))

@@ -133,7 +133,7 @@ fn a_node_is_isolated_only_if_the_others_may_have_a_quorum() {
     let partition = |nodes, silent: &[u64], served: &[ShardId]| {
         let check = LinkCheck {
             silent: silent.iter().copied().map(NodeId).collect(),
-            served: served.iter().copied().collect(),
+            reachable_groups: served.iter().copied().collect(),
             ..LinkCheck::default()
         };
         after_a_minute(&cluster(nodes), 1, &check).partition

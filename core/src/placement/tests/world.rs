@@ -93,7 +93,10 @@ impl SimCluster {
 
     fn steps(&self) -> Vec<Step> {
         let observed = self.observe();
-        let (down, lost) = (observed.down(&self.map), observed.lost(&self.map));
+        let (down, lost) = (
+            observed.down_nodes(&self.map),
+            observed.lost_nodes(&self.map),
+        );
         let targets = target(&self.map, &down, &lost);
         next_steps(&self.map, &targets, &observed, &Limits::default())
     }
@@ -365,7 +368,7 @@ fn few_shards_move_at_a_time() {
             .filter(|step| matches!(step, Step::Assign { shard, .. } if *shard != ShardId::META));
         assert!(starts.count() <= limits.moving_max);
         let observed = world.observe();
-        assert!(crate::placement::moving(&world.map, &observed) <= limits.moving_max);
+        assert!(crate::placement::moving_shard_count(&world.map, &observed) <= limits.moving_max);
         for step in steps {
             world.execute(step, false);
         }
@@ -468,7 +471,7 @@ fn an_unhealthy_node_owns_nothing_until_it_recovers() {
     let first = world.steps();
     assert_eq!(
         first.len(),
-        limits.rescues_max.min(9),
+        limits.urgent_transfers_max.min(9),
         "8 shards and the map"
     );
     world.settle(|| 3, 0);

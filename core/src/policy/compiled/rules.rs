@@ -76,7 +76,9 @@ impl RuleSet {
                 self.slot_index(Slot::Condition(condition, action == Action::Connect))
             });
             let included = self.patterns(&statement.resources, action.kind(), statement.allow);
-            let included = included.into_iter().map(|pattern| pattern.after(guard));
+            let included = included
+                .into_iter()
+                .map(|pattern| pattern.with_guard(guard));
             let excluded = self.patterns(&statement.excluded, action.kind(), !statement.allow);
 
             if !excluded.is_empty() {

@@ -67,7 +67,7 @@ const TYPES: [(&str, ValueType); 6] = [
 ];
 
 pub(crate) fn read(profile: &Spec<'_>) -> Result<BTreeMap<Name, CommandRule>, InvalidField> {
-    let envelope = object_template(profile, "envelope", &vocabulary(&[]))?.map(Arc::new);
+    let envelope = object_template(profile, "envelope", &command_placeholders(&[]))?.map(Arc::new);
     let commands = parse_named_objects(profile, "commands", COMMANDS_MAX, |name, spec| {
         Ok((name.clone(), command(spec, envelope.as_ref())?))
     })?;
@@ -106,7 +106,7 @@ fn parse_named_objects<T>(
     parsed.collect()
 }
 
-fn vocabulary(parameters: &[Parameter]) -> Placeholders {
+fn command_placeholders(parameters: &[Parameter]) -> Placeholders {
     let parameter_names = parameters.iter().map(|parameter| parameter.name.clone());
     Placeholders {
         names: parameter_names
@@ -126,7 +126,7 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
         ));
     }
 
-    let placeholders = &vocabulary(&parameters);
+    let placeholders = &command_placeholders(&parameters);
     let topic = spec.required("topic", |spec, field| {
         text_template(spec, field, placeholders)
     })?;

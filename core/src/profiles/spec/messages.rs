@@ -83,8 +83,8 @@ fn rule(
         return Err(spec.error("topics", "is required"));
     }
 
-    let topic_placeholders = vocabulary(&topics, &[]);
-    let placeholders = &vocabulary(&topics, &BUILT_IN_PLACEHOLDERS);
+    let topic_placeholders = message_placeholders(&topics, &[]);
+    let placeholders = &message_placeholders(&topics, &BUILT_IN_PLACEHOLDERS);
     let device = template_or_pointer(spec, "device", &topic_placeholders)?;
     if device.is_some() && topic_placeholders.names.iter().any(|name| name == "device") {
         return Err(spec.error("device", "applies only to topics without `{device}`"));
@@ -152,7 +152,7 @@ fn template_or_pointer(
     }
 }
 
-fn vocabulary(topics: &[TopicPattern], extra_names: &[&str]) -> Placeholders {
+fn message_placeholders(topics: &[TopicPattern], extra_names: &[&str]) -> Placeholders {
     let names = topics.iter().flat_map(TopicPattern::names);
     let mut names: Vec<_> = names.map(str::to_owned).collect();
     names.extend(extra_names.iter().map(|name| (*name).to_owned()));
@@ -170,7 +170,7 @@ fn condition(spec: &Spec<'_>, placeholders: &Placeholders) -> Result<Condition, 
         value: spec.required("value", |spec, field| {
             text_template(spec, field, placeholders)
         })?,
-        words: words(spec, "is")?,
+        accepted_values: words(spec, "is")?,
     })
 }
 
@@ -236,7 +236,7 @@ fn metrics(
 
     let pointers = [field("time_pointer"), field("device_pointer")];
     let fields: JsonObject = selectors.into_iter().chain(pointers).flatten().collect();
-    let mut format = streams::spec::format(&spec.with(&fields))?;
+    let mut format = streams::spec::format(&spec.with_fields(&fields))?;
     if matches!(
         format,
         Format::SenmlJson(BaseName::Device) | Format::SenmlCbor(BaseName::Device)

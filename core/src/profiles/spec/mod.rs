@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use super::{
     RelayOptions,
-    admission::{CertificateRule, policy_of},
+    admission::{CertificateRule, build_policy},
     definition::{Profile, Profiles},
     naming::{Case, Naming},
     pattern::{Affixes, MULTI_LEVEL_DEVICE, TopicPattern},
-    template::{Placeholders, Template, TextTemplate, scalar},
+    template::{Placeholders, Template, TextTemplate, scalar_text},
 };
 use crate::{
     device::FACT_BYTES_MAX,
@@ -155,7 +155,7 @@ impl Profile {
             heartbeat,
             relay: relay(&spec, &naming_rule)?,
             stream: stream(name, &spec)?,
-            policy: policy_of(&naming_rule, &publish, &subscribe),
+            policy: build_policy(&naming_rule, &publish, &subscribe),
             subscribe,
             naming_rule,
             certificate,
@@ -316,12 +316,13 @@ fn parse_one_or_many<T>(
     field: &str,
     read: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, InvalidField> {
-    let parse_item = |value: &Json| read(&scalar(value).ok_or_else(|| NOT_A_STRING.to_owned())?);
+    let parse_item =
+        |value: &Json| read(&scalar_text(value).ok_or_else(|| NOT_A_STRING.to_owned())?);
     match spec.fields().get(field) {
         None | Some(Json::Array(_)) => {},
         Some(value) => {
             return Ok(vec![
-                parse_item(value).map_err(|why| spec.error(field, why))?,
+                parse_item(value).map_err(|reason| spec.error(field, reason))?,
             ]);
         },
     }
@@ -347,7 +348,7 @@ fn text_template(
     placeholders: &Placeholders,
 ) -> Result<Option<TextTemplate>, InvalidField> {
     let parsed = spec.fields().get(field).map(|value| {
-        let text = scalar(value).ok_or_else(|| NOT_A_STRING.to_owned());
+        let text = scalar_text(value).ok_or_else(|| NOT_A_STRING.to_owned());
         let parsed = text.and_then(|text| TextTemplate::parse(&text, placeholders));
         parsed.map_err(|reason| spec.error(field, reason))
     });

@@ -59,7 +59,7 @@ fn an_execution_of_0_3_does_not_undo_a_hotfix() {
     let mut world = Fixture::running("1");
     world.start("r", &firmware("2"));
     for execution in world.rows.executions.values_mut() {
-        execution.before = None;
+        execution.baseline = None;
     }
     world.fail_over();
     world.report_version("3");

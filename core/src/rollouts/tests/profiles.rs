@@ -32,9 +32,9 @@ impl Fixture {
         let invocation = Invocation {
             command: Catalog::default().command(&name(command), Some(&parameters)),
             delivery: Delivery::UntilAnswered,
-            expires: 10 * MINUTE,
+            start_timeout: 10 * MINUTE,
             timeout: None,
-            by: String::new(),
+            sender: String::new(),
             annotations: String::new(),
         };
         let reply = self.request(Request::Invoke(name(id), Box::new(invocation)));
@@ -175,7 +175,7 @@ fn a_relayed_device_gets_commands_unless_offline_was_announced() {
         let mut world = Fixture::with_profile();
         world.set_presence(Presence::Offline);
         let record = world.rows.record.as_mut().unwrap();
-        record.attributes.relayed =
+        record.attributes.relay_state =
             serde_json::from_value(json!({"announced": announced})).unwrap();
         assert_eq!(world.send_command("a", "open", &json!({})), Ok(status));
     }

@@ -39,7 +39,7 @@ impl Pair {
             name: rollout.mirror_name(),
             verb: Verb::Replace(localize_mirror(&spec, Some("https://hq")).unwrap()),
             conditions: Conditions::default(),
-            by: CLOUD_AUTHOR.to_owned(),
+            caller: CLOUD_AUTHOR.to_owned(),
         };
         let site = &mut self.site.defined;
         site.revision += 1;
@@ -179,7 +179,7 @@ fn the_job_of_an_older_site_is_rejected() {
     let commands = pair.cloud.request(Request::FetchForSite("hq".to_owned()));
     assert!(commands.unwrap().executions.is_empty());
 
-    let report = pair.fetch("hq")[0].unsupported("hq");
+    let report = pair.fetch("hq")[0].unsupported_report("hq");
     pair.adopt(report);
     assert_eq!(pair.cloud.shown("r"), "rejected SITE_TOO_OLD");
 }

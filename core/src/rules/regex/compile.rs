@@ -212,7 +212,7 @@ impl Compiler {
                 let cases =
                     |letter: char| [letter.to_ascii_lowercase(), letter.to_ascii_uppercase()];
                 let letters = ('A'..='z').filter(|letter| super::contains(&class, *letter));
-                let folded = ClassUnicode::new(letters.flat_map(cases).map(single));
+                let folded = ClassUnicode::new(letters.flat_map(cases).map(single_char_range));
                 class.union(&folded);
             }
             if is_negated {
@@ -261,14 +261,14 @@ fn required_text(program: &[Instruction]) -> Option<RequiredText> {
     None
 }
 
-fn single(character: char) -> ClassUnicodeRange {
+fn single_char_range(character: char) -> ClassUnicodeRange {
     ClassUnicodeRange::new(character, character)
 }
 
 fn class_of(item: &ClassSetItem) -> Compiled<ClassUnicode> {
     Ok(match item {
         ClassSetItem::Empty(_) => ClassUnicode::empty(),
-        ClassSetItem::Literal(literal) => ClassUnicode::new([single(literal.c)]),
+        ClassSetItem::Literal(literal) => ClassUnicode::new([single_char_range(literal.c)]),
         ClassSetItem::Range(range) => {
             ClassUnicode::new([ClassUnicodeRange::new(range.start.c, range.end.c)])
         },

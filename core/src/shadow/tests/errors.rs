@@ -175,7 +175,7 @@ fn a_corrupt_stored_shadow_is_rejected() {
         document: Some(StoredDocument {
             desired: Some(StoredSection {
                 state: state.to_owned(),
-                stamps: stamps.to_vec(),
+                timestamps: stamps.to_vec(),
             }),
             reported: None,
         }),

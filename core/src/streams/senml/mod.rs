@@ -51,7 +51,7 @@ struct Record<'a> {
     time: f64,
     unit: Option<Cow<'a, str>>,
     value: Option<f64>,
-    switch: Option<bool>,
+    bool_value: Option<bool>,
     sum: Option<f64>,
 }
 
@@ -142,7 +142,7 @@ impl<'a, 'f> Pack<'a, 'f> {
             ("n", Value::Text(name)) => self.record.name = name,
             ("t", Value::Number(time)) => self.record.time = time,
             ("v", Value::Number(value)) => self.record.value = Some(value),
-            ("vb", Value::Bool(switch)) => self.record.switch = Some(switch),
+            ("vb", Value::Bool(flag)) => self.record.bool_value = Some(flag),
             ("s", Value::Number(sum)) => self.record.sum = Some(sum),
             ("v" | "s", Value::Text(text)) if text.trim().parse::<f64>().is_ok() => {
                 let number = text.trim().parse().unwrap_or(f64::NAN);
@@ -171,7 +171,7 @@ impl<'a, 'f> Pack<'a, 'f> {
     fn end_record(&mut self) {
         let record = std::mem::take(&mut self.record);
         let value = record.value.map(|value| self.base.value + value);
-        let value = value.or_else(|| record.switch.map(f64::from));
+        let value = value.or_else(|| record.bool_value.map(f64::from));
         if value.is_none() && record.sum.is_none() {
             return;
         }

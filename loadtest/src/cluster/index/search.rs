@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::{Api, PAGE, SITES, TYPES, id};
+use super::{Api, PAGE, SITES, TYPES, device_id};
 use crate::sample::{Latencies, Summary};
 
 /// The name of each measurement and its sort field.
@@ -85,7 +85,7 @@ impl Benchmark {
             .await?;
         let ids = page.items.iter().filter_map(|device| text(device, "id"));
         ensure!(
-            ids.eq(expected.iter().take(PAGE).map(|n| id(*n))),
+            ids.eq(expected.iter().take(PAGE).map(|n| device_id(*n))),
             "{parameters}: the page has the wrong devices"
         );
         Ok(())
@@ -94,7 +94,7 @@ impl Benchmark {
     async fn search(&mut self, round: usize) -> Result<()> {
         let digits = format!("{:04}", 21 + round);
         let by_id: Vec<_> = (0..self.devices)
-            .filter(|n| id(*n).contains(&digits))
+            .filter(|n| device_id(*n).contains(&digits))
             .collect();
         self.list("search in IDs", &format!("search={digits}"), &by_id)
             .await?;
@@ -122,7 +122,10 @@ impl Benchmark {
             .step_by(step)
             .take(PAGE)
             .collect();
-        let ids: Vec<_> = selected.iter().map(|n| format!("id={}", id(*n))).collect();
+        let ids: Vec<_> = selected
+            .iter()
+            .map(|n| format!("id={}", device_id(*n)))
+            .collect();
         self.list("selection of IDs", &ids.join("&"), &selected)
             .await
     }

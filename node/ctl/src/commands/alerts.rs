@@ -141,7 +141,7 @@ async fn list_alerts(
     let mut query = vec![("state", args.state)];
     query.extend(args.rule.map(|rule| ("rule", rule)));
     let page = args.page.list(client, &path, query).await?;
-    let mut output = page.print(style, show_all);
+    let mut output = page.print(style, show_alerts);
 
     let first_page = client.get(&path, &[("limit", "1".to_owned())]).await?;
     for problem in items(&first_page, "problems") {
@@ -203,7 +203,7 @@ pub(super) async fn run(
                 .await?
         },
     };
-    Ok(stdout_output(style.render(&alert, show_one)))
+    Ok(stdout_output(style.render(&alert, show_alert)))
 }
 
 async fn test_channel(
@@ -221,8 +221,8 @@ async fn test_channel(
         ));
     }
     Err(CommandError::Unsuccessful {
-        shown: style.render(&delivery, |_, _| String::new()),
-        why: format!("not delivered through {name}: {}", field("error")),
+        output: style.render(&delivery, |_, _| String::new()),
+        reason: format!("not delivered through {name}: {}", field("error")),
     })
 }
 
@@ -243,7 +243,7 @@ fn field(alert: &Value, name: &str) -> Cell {
     }
 }
 
-fn show_all(body: &Value, style: Style) -> String {
+fn show_alerts(body: &Value, style: Style) -> String {
     let headers = [
         "ID", "STATE", "SEVERITY", "RULE", "SINCE", "CAUSE", "SUMMARY",
     ];
@@ -257,7 +257,7 @@ fn show_all(body: &Value, style: Style) -> String {
     columns(&headers, rows.collect(), style.is_colored)
 }
 
-fn show_one(alert: &Value, style: Style) -> String {
+fn show_alert(alert: &Value, style: Style) -> String {
     let mut rows = vec![("id", cell(alert, "id")), ("state", state(alert))];
     let names = [
         ("summary", "summary"),
@@ -271,8 +271,8 @@ fn show_one(alert: &Value, style: Style) -> String {
     ];
     let present = names
         .into_iter()
-        .filter(|(_, member)| alert.get(member).is_some());
-    rows.extend(present.map(|(label, member)| (label, field(alert, member))));
+        .filter(|(_, key)| alert.get(key).is_some());
+    rows.extend(present.map(|(label, key)| (label, field(alert, key))));
     let examples: Vec<_> = items(alert, "examples").map(text).collect();
     rows.extend((!examples.is_empty()).then(|| ("examples", Cell::new(&examples.join(", ")))));
 

@@ -85,13 +85,18 @@ pub(super) async fn run(
     }
 }
 
-async fn fetch(client: &Client, cursor: &str, limit: u16, wait: u8) -> Result<Json, CommandError> {
+async fn fetch(
+    client: &Client,
+    cursor: &str,
+    limit: u16,
+    wait_seconds: u8,
+) -> Result<Json, CommandError> {
     let query = [
         ("cursor", cursor.to_owned()),
         ("limit", limit.to_string()),
-        ("wait", wait.to_string()),
+        ("wait", wait_seconds.to_string()),
     ];
-    client.document(&["api", "v1", "changes"], &query).await
+    client.get_document(&["api", "v1", "changes"], &query).await
 }
 
 async fn fetch_with_retries(

@@ -48,7 +48,7 @@ pub struct Reply {
     pub(super) session: Option<String>,
     /// Value of the `Retry-After` header.
     pub(super) retry_after: Option<Duration>,
-    pub(super) text: Bytes,
+    pub(super) raw_body: Bytes,
 }
 
 /// A client of one server.
@@ -136,7 +136,7 @@ impl Client {
     }
 
     /// Reads a document whose numbers keep every digit.
-    pub(super) async fn document(
+    pub(super) async fn get_document(
         &self,
         path: &[&str],
         query: &[(&'static str, String)],
@@ -145,7 +145,7 @@ impl Client {
         if !(200..300).contains(&reply.status) {
             return Err(CommandError::from_response(reply.status, &reply.body));
         }
-        read_json(&reply.text)
+        read_json(&reply.raw_body)
             .map_err(|error| self.no_response(format!("invalid response: {error}")))
     }
 
@@ -180,7 +180,7 @@ impl Client {
         } else {
             "application/json"
         };
-        self.check_secret(&method, path)?;
+        self.reject_plaintext_secret(&method, path)?;
 
         let request = PreparedRequest {
             method,
@@ -223,7 +223,7 @@ impl Client {
     }
 
     /// Refuses to send passwords and keys to a remote server in plaintext.
-    fn check_secret(&self, method: &Method, path: &[&str]) -> Result<(), CommandError> {
+    fn reject_plaintext_secret(&self, method: &Method, path: &[&str]) -> Result<(), CommandError> {
         let collection = path.get(2).copied().unwrap_or_default();
         let is_secret = ["login", "me", "users", "authorities", "site-links"].contains(&collection);
         let uri: Option<Uri> = self.server.parse().ok();
@@ -408,7 +408,7 @@ impl Client {
             body: serde_json::from_slice(&body).unwrap_or_default(),
             session,
             retry_after: retry_after.map(Duration::from_secs),
-            text: body,
+            raw_body: body,
         })
     }
 
@@ -416,14 +416,14 @@ impl Client {
         let mut uri = self.server.clone();
         for segment in path {
             uri.push('/');
-            escape(segment, &mut uri);
+            push_percent_encoded(segment, &mut uri);
         }
 
         for (index, (name, value)) in query.iter().enumerate() {
             uri.push(if index == 0 { '?' } else { '&' });
             uri.push_str(name);
             uri.push('=');
-            escape(value, &mut uri);
+            push_percent_encoded(value, &mut uri);
         }
         uri
     }
@@ -498,7 +498,7 @@ pub(super) fn read_json(text: &[u8]) -> Result<Json, JsonError> {
 }
 
 /// Percent-encodes everything but RFC 3986's unreserved characters, so that no name can leave its segment.
-fn escape(text: &str, out: &mut String) {
+fn push_percent_encoded(text: &str, out: &mut String) {
     const DIGITS: [char; 16] = [
         '0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'A', 'B', 'C', 'D', 'E', 'F',
     ];

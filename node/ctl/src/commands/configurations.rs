@@ -103,7 +103,7 @@ pub(super) async fn run(
         ConfigurationCommand::Status { device: None } => {
             let path = ["api", "v1", "cluster", "configurations"];
             let response = client.get(&path, &[]).await?;
-            Ok(stdout_output(style.render(&response, progress)))
+            Ok(stdout_output(style.render(&response, show_progress)))
         },
     }
 }
@@ -164,7 +164,7 @@ fn show_device(config: &Value, style: Style) -> String {
     out
 }
 
-fn progress(status: &Value, style: Style) -> String {
+fn show_progress(status: &Value, style: Style) -> String {
     let mut rows = vec![
         ("in sync", cell(status, "following")),
         ("pending", cell(status, "waiting")),

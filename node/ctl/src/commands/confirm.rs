@@ -7,7 +7,7 @@ use crate::terminal::escape_lines;
 
 /// States what is about to happen, and fails unless the user agrees.
 pub(super) fn confirm(style: Style, effect: &str) -> Result<(), CommandError> {
-    if !style.confirms {
+    if !style.needs_confirmation {
         return Ok(());
     }
     drop(write!(

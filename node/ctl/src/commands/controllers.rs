@@ -13,7 +13,7 @@ use super::{
     CommandOutput, Output,
     catalog::files,
     client::{Client, Method},
-    download::copy_out,
+    download::copy_to_stdout,
     failure::CommandError,
     list,
     show::{Style, cell, items, text},
@@ -112,18 +112,18 @@ pub(super) async fn run(
                     &[],
                 )
                 .await?;
-            Ok(stdout_output(style.render(&body, wiring)))
+            Ok(stdout_output(style.render(&body, show_wiring)))
         },
         ControllerCommand::Import { files, dry_run } => {
             import(client, &files, dry_run, style).await
         },
         ControllerCommand::Export { csv: None } if style.output == Output::Yaml => Ok(
-            stdout_output(yaml::document(&client.document(&METADATA, &[]).await?)),
+            stdout_output(yaml::document(&client.get_document(&METADATA, &[]).await?)),
         ),
         ControllerCommand::Export { csv } => {
             let query = Vec::from_iter(csv.map(|table| ("csv", table.to_string())));
             let body = client.download(&METADATA, &query).await?.into_body();
-            copy_out(body, "export", csv.is_none()).await?;
+            copy_to_stdout(body, "export", csv.is_none()).await?;
             Ok(CommandOutput::default())
         },
         ControllerCommand::List { table } | ControllerCommand::Get { table, id: None } => {
@@ -359,7 +359,7 @@ fn rows<'a>(table: Table, rows: impl Iterator<Item = &'a Value>, style: Style) -
     columns(&headers, cells.collect(), style.is_colored)
 }
 
-fn wiring(body: &Value, style: Style) -> String {
+fn show_wiring(body: &Value, style: Style) -> String {
     if body["deviceid"].is_null() {
         return "no row of `devices` has this address: its frames are not decoded\n".to_owned();
     }

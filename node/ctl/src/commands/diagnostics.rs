@@ -69,7 +69,7 @@ pub(super) async fn run(
 /// Prints new entries. Returns true when the trace ends, and false if writing the output fails.
 async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, CommandError> {
     let mut query = Vec::new();
-    let mut missing = json!([]);
+    let mut missing_nodes = json!([]);
     loop {
         let trace = client.get(path, &query).await?;
         if trace.get("started_at").is_none() {
@@ -80,7 +80,7 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
             if style.is_structured() {
                 style.convert_next(format!("{}\n", escape_json(&entry.to_string())))
             } else {
-                line(entry)
+                format_entry(entry)
             }
         });
         if output::print(&lines.collect::<String>()).is_err() {
@@ -89,11 +89,11 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
 
         if let Some(current) = trace
             .get("missing_nodes")
-            .filter(|current| **current != missing)
+            .filter(|current| **current != missing_nodes)
         {
-            missing = current.clone();
+            missing_nodes = current.clone();
             print_note(&format!(
-                "the trace lacks the entries of these nodes: {missing}"
+                "the trace lacks the entries of these nodes: {missing_nodes}"
             ));
         }
         if trace.get("running") != Some(&Value::Bool(true)) {
@@ -114,7 +114,7 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
 
 /// Formats an entry. Device data is escaped, so that it cannot control the terminal or forge
 /// another entry.
-fn line(entry: &Value) -> String {
+fn format_entry(entry: &Value) -> String {
     let node = entry.get("node").unwrap_or(&Value::Null);
     let rest =
         ["/topic", "/detail", "/payload/text", "/payload/base64"].map(|part| text(entry, part));

@@ -10,7 +10,7 @@ use crate::{progress::Progress, terminal::Escaper};
 
 /// Writes a response body as it arrives. Control characters are escaped on a terminal. In JSON they are always escaped, because
 /// that changes no value. Any other file or pipe gets the exact bytes.
-pub(super) async fn copy_out(
+pub(super) async fn copy_to_stdout(
     body: Incoming,
     label: &str,
     is_json: bool,

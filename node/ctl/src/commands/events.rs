@@ -7,7 +7,7 @@ use super::{
     CommandOutput, args,
     client::{Client, Method},
     confirm::confirm,
-    download::copy_out,
+    download::copy_to_stdout,
     effective_limit,
     failure::CommandError,
     list,
@@ -169,7 +169,7 @@ pub(super) async fn run(
         } => {
             let mut path = vec!["api", "v1", "persons", &person];
             path.extend(keep_enrollments.then_some("events"));
-            if style.confirms && !dry_run {
+            if style.needs_confirmation && !dry_run {
                 let dry_run_query = [("dry_run", "true".to_owned())];
                 let preview = client
                     .send(Method::DELETE, &path, &dry_run_query, None, None)
@@ -237,7 +237,7 @@ fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandO
 
 async fn download(client: &Client, path: &[&str]) -> Result<(), CommandError> {
     let body = client.download(path, &[]).await?.into_body();
-    copy_out(body, "file", false).await
+    copy_to_stdout(body, "file", false).await
 }
 
 fn table(body: &Value, style: Style) -> String {

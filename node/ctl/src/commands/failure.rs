@@ -45,31 +45,31 @@ pub enum CommandError {
     #[error("the catalog differs from the files")]
     Different {
         /// The diff, for standard output.
-        shown: String,
+        output: String,
     },
     /// The command partly succeeded.
     #[error("{refused}")]
     Partial {
         /// The successful part, for standard output.
-        shown: String,
+        output: String,
         /// HTTP status of the first error.
         status: u16,
         /// Error messages for the remainder.
         refused: String,
     },
     /// A rollout, a command or a test did not succeed.
-    #[error("{why}")]
+    #[error("{reason}")]
     Unsuccessful {
         /// The result, for standard output.
-        shown: String,
+        output: String,
         /// A short error message.
-        why: String,
+        reason: String,
     },
     /// The node's readiness check failed.
     #[error("the node is not ready")]
     NotReady {
         /// The check results, for standard output.
-        shown: String,
+        output: String,
     },
 }
 
@@ -91,10 +91,10 @@ impl CommandError {
     /// Returns the text to print on standard output despite the error.
     pub(super) fn stdout_text(&self) -> &str {
         match self {
-            Self::Unsuccessful { shown: output, .. }
-            | Self::NotReady { shown: output }
-            | Self::Different { shown: output }
-            | Self::Partial { shown: output, .. } => output,
+            Self::Unsuccessful { output, .. }
+            | Self::NotReady { output }
+            | Self::Different { output }
+            | Self::Partial { output, .. } => output,
             Self::Usage(_)
             | Self::Canceled
             | Self::Incomplete(_)

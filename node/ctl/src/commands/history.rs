@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{
     CommandOutput, PAGE_SIZE, args,
     client::Client,
-    download::copy_out,
+    download::copy_to_stdout,
     effective_limit,
     failure::CommandError,
     show::{self, Style, cell, items},
@@ -190,7 +190,7 @@ pub(super) async fn run(
     let listing = match command {
         HistoryCommand::History(args) => match args.export {
             Some(format) => return export(client, args, format).await,
-            None => samples(args)?,
+            None => samples_listing(args)?,
         },
         HistoryCommand::Timeline {
             device,
@@ -204,7 +204,7 @@ pub(super) async fn run(
                 route: &["timeline"],
                 query: kinds.chain(range.query()).collect(),
                 limit: Some(limit),
-                show: timeline,
+                show: show_timeline,
             }
         },
         HistoryCommand::Presence {
@@ -222,7 +222,7 @@ pub(super) async fn run(
                 fleet.query(),
             ]
             .concat(),
-            show: presence,
+            show: show_presence,
         },
         HistoryCommand::Outages {
             step,
@@ -233,7 +233,7 @@ pub(super) async fn run(
             route: &["outages"],
             query: [vec![("step", step)], fleet.query(), range.query()].concat(),
             limit: None,
-            show: outages,
+            show: show_outages,
         },
         HistoryCommand::Heartbeats {
             device,
@@ -248,14 +248,18 @@ pub(super) async fn run(
             },
             query: range.query(),
             limit: None,
-            show: if daily { days } else { heartbeats },
+            show: if daily {
+                show_daily_heartbeats
+            } else {
+                show_heartbeats
+            },
         },
     };
 
     listing.print(client, style).await
 }
 
-fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
+fn samples_listing(args: HistoryArgs) -> Result<Listing, CommandError> {
     let mut metrics: Vec<_> = args.name.into_iter().chain(args.metric).collect();
     let metric = metrics.pop();
     if !metrics.is_empty() {
@@ -400,7 +404,7 @@ async fn export(
 
     let path = ["api", "v1", "history", "export"];
     let (head, body) = client.download(&path, &query).await?.into_parts();
-    copy_out(body, "export", format == "ndjson").await?;
+    copy_to_stdout(body, "export", format == "ndjson").await?;
 
     match head.headers.get("umbel-incomplete-nodes") {
         Some(nodes) => Err(incomplete_export(&format_args!(
@@ -443,7 +447,7 @@ fn names(body: &Value, style: Style) -> String {
     table(items(body, "items"), &fields, cell, style)
 }
 
-fn timeline(body: &Value, style: Style) -> String {
+fn show_timeline(body: &Value, style: Style) -> String {
     table(
         items(body, "items"),
         &["at", "kind", "summary"],
@@ -452,7 +456,7 @@ fn timeline(body: &Value, style: Style) -> String {
     )
 }
 
-fn presence(body: &Value, style: Style) -> String {
+fn show_presence(body: &Value, style: Style) -> String {
     let single_device = Some(body).filter(|body| body.get("id").is_some());
     let fields = ["id", "state", "reason", "since"];
     table(
@@ -463,12 +467,12 @@ fn presence(body: &Value, style: Style) -> String {
     )
 }
 
-fn outages(body: &Value, style: Style) -> String {
+fn show_outages(body: &Value, style: Style) -> String {
     let fields = ["at", "offline", "went_offline", "came_back"];
     table(items(body, "points"), &fields, show::exact_cell, style)
 }
 
-fn heartbeats(body: &Value, style: Style) -> String {
+fn show_heartbeats(body: &Value, style: Style) -> String {
     let rows = items(body, "items").map(|heartbeat| {
         vec![
             cell(heartbeat, "at"),
@@ -484,7 +488,7 @@ fn heartbeats(body: &Value, style: Style) -> String {
     )
 }
 
-fn days(body: &Value, style: Style) -> String {
+fn show_daily_heartbeats(body: &Value, style: Style) -> String {
     let row = |day: &Value| vec![cell(day, "date"), cell(day, "heartbeats"), numbers(day)];
     let rows = items(body, "items").map(row).collect();
     columns(&["DATE", "HEARTBEATS", "AVERAGES"], rows, style.is_colored)

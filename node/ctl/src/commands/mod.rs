@@ -89,7 +89,7 @@ pub fn run(args: CtlArgs) -> Exit<'static> {
     Box::pin(async move {
         let style = Style {
             output: args.client.output,
-            confirms: !args.yes
+            needs_confirmation: !args.yes
                 && args.client.output == Output::Table
                 && stdin().is_terminal()
                 && stdout().is_terminal()
@@ -240,7 +240,7 @@ struct ListResult {
     items: Vec<Value>,
     has_more: bool,
     /// Unavailable shards.
-    missing: BTreeSet<u64>,
+    missing_shards: BTreeSet<u64>,
     /// Entries defined in the responding node's configuration rather than in the catalog.
     configured: Value,
 }
@@ -252,10 +252,10 @@ impl ListResult {
         if self.has_more {
             stderr.push_str("there are more: use --limit or --all\n");
         }
-        stderr.push_str(&missing_shards_note(&self.missing));
+        stderr.push_str(&missing_shards_note(&self.missing_shards));
 
-        if let (Some(body), false) = (body.as_object_mut(), self.missing.is_empty()) {
-            body.insert("missing_shards".to_owned(), json!(self.missing));
+        if let (Some(body), false) = (body.as_object_mut(), self.missing_shards.is_empty()) {
+            body.insert("missing_shards".to_owned(), json!(self.missing_shards));
         }
         if let (Some(body), false) = (body.as_object_mut(), self.configured.is_null()) {
             body.insert("configured".to_owned(), self.configured);
@@ -289,7 +289,7 @@ async fn list(
     limit: usize,
 ) -> Result<ListResult, CommandError> {
     let mut items = Vec::new();
-    let mut missing = BTreeSet::new();
+    let mut missing_shards = BTreeSet::new();
     let mut configured = Value::Null;
     let mut cursor = None;
     let mut progress = Progress::start();
@@ -307,14 +307,14 @@ async fn list(
         if let Some(page_configured) = page.get_mut("configured") {
             configured = page_configured.take();
         }
-        missing.extend(show::items(&page, "missing_shards").filter_map(Value::as_u64));
+        missing_shards.extend(show::items(&page, "missing_shards").filter_map(Value::as_u64));
 
         cursor = page.get("next").and_then(Value::as_str).map(str::to_owned);
         if cursor.is_none() || items.len() >= limit {
             return Ok(ListResult {
                 items,
                 has_more: cursor.is_some(),
-                missing,
+                missing_shards,
                 configured,
             });
         }

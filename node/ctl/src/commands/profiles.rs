@@ -81,7 +81,7 @@ pub(super) fn run_offline(command: &ProfileCommand) -> Option<Result<CommandOutp
         } => Some(select_profile(file, name.as_deref()).and_then(|profile| {
             let payload = streams::payload()?.into();
             let now = clock::now();
-            outcome(&json!(profile.dry_run(topic, payload, client.clone(), now)))
+            test_output(&json!(profile.dry_run(topic, payload, client.clone(), now)))
         })),
         ProfileCommand::Resource(_)
         | ProfileCommand::Test { .. }
@@ -105,7 +105,7 @@ pub(super) async fn run(
             let payload = STANDARD.encode(streams::payload()?);
             let body = json!({"topic": topic, "client": publisher, "payload_base64": payload});
             let path = ["api", "v1", "profiles", &name.unwrap_or_default(), "test"];
-            outcome(&post(client, &path, body).await?)
+            test_output(&post(client, &path, body).await?)
         },
         ProfileCommand::Resource(verb) => catalog::run(client, Kind::Profile, verb, style).await,
         ProfileCommand::Apply { names } => {
@@ -202,7 +202,7 @@ fn select_profile(file: &Path, name: Option<&str>) -> Result<Profile, CommandErr
     selected.ok_or(CommandError::Usage(usage))
 }
 
-fn outcome(result: &Value) -> Result<CommandOutput, CommandError> {
+fn test_output(result: &Value) -> Result<CommandOutput, CommandError> {
     let output = pretty(result);
     let effect_fields = [
         "metrics",
@@ -217,10 +217,7 @@ fn outcome(result: &Value) -> Result<CommandOutput, CommandError> {
     match result["error"].as_str() {
         Some(reason) if effect_fields.iter().all(is_empty) => {
             let reason = reason.to_owned();
-            Err(CommandError::Unsuccessful {
-                shown: output,
-                why: reason,
-            })
+            Err(CommandError::Unsuccessful { output, reason })
         },
         Some(_) | None => Ok(stdout_output(output)),
     }

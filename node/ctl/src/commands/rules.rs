@@ -142,8 +142,8 @@ async fn test(
         return Ok(stdout_output(output));
     }
     Err(CommandError::Unsuccessful {
-        shown: output,
-        why: "the rule has no result for this message".to_owned(),
+        output,
+        reason: "the rule has no result for this message".to_owned(),
     })
 }
 

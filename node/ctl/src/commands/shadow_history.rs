@@ -58,7 +58,7 @@ pub(super) async fn history(
     shadow: &ShadowArgs,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let document = client.document(&shadow.path("versions"), &[]).await?;
+    let document = client.get_document(&shadow.path("versions"), &[]).await?;
     let stdout = if style.is_structured() {
         pretty_document(&document)
     } else {
@@ -147,11 +147,11 @@ async fn undo(client: &Client, args: &RevertArgs) -> Result<Value, CommandError>
             "shadows",
             &shadow.name,
         ];
-        let current = match client.document(&path, &[]).await {
+        let current = match client.get_document(&path, &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => None,
             document => Some(number(&document?, "version")),
         };
-        let target = undo_target(&client.document(&shadow.path("versions"), &[]).await?)?;
+        let target = undo_target(&client.get_document(&shadow.path("versions"), &[]).await?)?;
         if *first_target.get_or_insert(target) != target {
             break;
         }

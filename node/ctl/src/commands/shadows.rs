@@ -8,7 +8,7 @@ use super::{
     CommandOutput,
     args::JsonSource,
     client::{Client, Method},
-    download::copy_out,
+    download::copy_to_stdout,
     failure::CommandError,
     list,
     shadow_history::{self, RevertArgs, ShadowArgs},
@@ -81,7 +81,7 @@ pub(super) async fn run(
     match command {
         ShadowCommand::Get { device, name } => {
             let path = ["api", "v1", "devices", &device, "shadows", &name];
-            let shadow = client.document(&path, &[]).await?;
+            let shadow = client.get_document(&path, &[]).await?;
             Ok(stdout_output(show_shadow(&shadow, style)))
         },
         ShadowCommand::History(shadow) => shadow_history::history(client, &shadow, style).await,
@@ -91,7 +91,7 @@ pub(super) async fn run(
             let response = client
                 .download(&["api", "v1", "shadows", "export"], &[])
                 .await?;
-            copy_out(response.into_body(), "export", true).await?;
+            copy_to_stdout(response.into_body(), "export", true).await?;
             Ok(CommandOutput::default())
         },
         ShadowCommand::List { device } => {

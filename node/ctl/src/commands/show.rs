@@ -16,7 +16,7 @@ use crate::{clock, terminal::escape_json};
 pub(super) struct Style {
     pub(super) output: Output,
     /// Whether bulk actions ask for confirmation.
-    pub(super) confirms: bool,
+    pub(super) needs_confirmation: bool,
     pub(super) is_colored: bool,
 }
 

@@ -91,8 +91,8 @@ async fn test(client: &Client, name: &str, style: Style) -> Result<CommandOutput
         return Ok(stdout_output(output));
     }
     Err(CommandError::Unsuccessful {
-        shown: output,
-        why: format!("the test of sink {name} failed"),
+        output,
+        reason: format!("the test of sink {name} failed"),
     })
 }
 

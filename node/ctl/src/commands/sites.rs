@@ -138,8 +138,8 @@ pub(super) async fn run(
             urls,
             pace: schedule,
         }) => {
-            let body = json!({"token": read(token)?, "urls": urls, "every_seconds": schedule.seconds(), "live": schedule.live});
-            outcome(&send(client, Method::POST, &LINKS, &body).await?, style)
+            let body = json!({"token": read_token(token)?, "urls": urls, "every_seconds": schedule.seconds(), "live": schedule.live});
+            sync_output(&send(client, Method::POST, &LINKS, &body).await?, style)
         },
         Some(LinkCommand::Sync) => sync(client, style).await,
         Some(LinkCommand::Set(schedule)) => {
@@ -205,7 +205,7 @@ async fn send(
         .await
 }
 
-fn read(token: String) -> Result<String, CommandError> {
+fn read_token(token: String) -> Result<String, CommandError> {
     if token != "-" {
         return Ok(token);
     }
@@ -239,7 +239,7 @@ async fn sync(client: &Client, style: Style) -> Result<CommandOutput, CommandErr
     loop {
         let reply = client.request(Method::POST, &path, &[], None, None).await?;
         match reply.status {
-            200 => return outcome(&reply.body, style),
+            200 => return sync_output(&reply.body, style),
             // No sleep is needed, because the server waits before it returns 202.
             202 => crate::output::print_error(format_args!(
                 "the sync continues: {} changes to send, {} to receive",
@@ -252,7 +252,7 @@ async fn sync(client: &Client, style: Style) -> Result<CommandOutput, CommandErr
 }
 
 /// Formats a link after a sync. Fails if the sync failed.
-fn outcome(link: &Value, style: Style) -> Result<CommandOutput, CommandError> {
+fn sync_output(link: &Value, style: Style) -> Result<CommandOutput, CommandError> {
     let output = style.render(link, show_link);
     if link["state"] != "failing" {
         return Ok(stdout_output(output));
@@ -263,10 +263,7 @@ fn outcome(link: &Value, style: Style) -> Result<CommandOutput, CommandError> {
             .map(text)
             .unwrap_or_default()
     );
-    Err(CommandError::Unsuccessful {
-        shown: output,
-        why: reason,
-    })
+    Err(CommandError::Unsuccessful { output, reason })
 }
 
 fn show_link(link: &Value, style: Style) -> String {

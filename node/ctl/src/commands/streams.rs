@@ -89,8 +89,8 @@ fn outcome(result: &Value) -> Result<CommandOutput, CommandError> {
     match result["error"].as_str() {
         Some(reason) if items(result, "reports").next().is_none() => {
             Err(CommandError::Unsuccessful {
-                shown: output,
-                why: reason.to_owned(),
+                output,
+                reason: reason.to_owned(),
             })
         },
         Some(_) | None => Ok(stdout_output(output)),

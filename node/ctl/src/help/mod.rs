@@ -80,7 +80,7 @@ fn document_at(command: Command, path: &str) -> Command {
             child.hide(true).after_help(examples)
         } else {
             let path = format!("{path} {name}");
-            document_at(name_the_kind(child, kind), &path)
+            document_at(with_kind_name(child, kind), &path)
         }
     });
 
@@ -99,7 +99,7 @@ fn replacement(name: &str) -> Option<&'static str> {
 }
 
 /// All kinds share their verbs, so "List resources" becomes "List sites" here.
-fn name_the_kind(subcommand: Command, kind: Option<Kind>) -> Command {
+fn with_kind_name(subcommand: Command, kind: Option<Kind>) -> Command {
     let Some(kind) = kind else { return subcommand };
     let [singular, plural] = [kind.singular(), kind.plural()].map(|noun| noun.replace('-', " "));
     let about = about_text(&subcommand)

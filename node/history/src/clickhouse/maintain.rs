@@ -6,7 +6,7 @@ use super::{RowReader, Statement};
 use crate::{
     Config,
     key::{DAY, HOUR},
-    write::first_day,
+    write::first_retained_day,
 };
 
 pub const CREATE_DATABASE: &str = include_str!("../../sql/migrations/create_database.sql");
@@ -107,9 +107,9 @@ impl Maintenance {
                 && partition.number >= status.rolled_up_before
                 && partition.end_day * DAY + HOUR <= now
         });
-        let due = closed.map(|partition| partition.number).min();
-        if due != self.rollup.as_ref().map(|rollup| rollup.day) {
-            self.rollup = due.map(|day| Rollup {
+        let due_day = closed.map(|partition| partition.number).min();
+        if due_day != self.rollup.as_ref().map(|rollup| rollup.day) {
+            self.rollup = due_day.map(|day| Rollup {
                 day,
                 ..Rollup::default()
             });
@@ -119,8 +119,8 @@ impl Maintenance {
         for partition in &status.partitions {
             let first_kept_day = match partition.table.as_str() {
                 "reports" => status.expired_before,
-                "hourly" => first_day(self.config.keep_hourly, now),
-                _ => first_day(self.config.keep_events, now),
+                "hourly" => first_retained_day(self.config.keep_hourly, now),
+                _ => first_retained_day(self.config.keep_events, now),
             };
             if partition.end_day <= first_kept_day {
                 statements.push(
@@ -133,7 +133,7 @@ impl Maintenance {
 
         let complete = self.rollup.as_ref().filter(|rollup| rollup.is_complete);
         let rolled_up_before = complete.map_or(status.rolled_up_before, |rollup| rollup.day + 1);
-        let expired_before = first_day(self.config.keep_raw, now).min(rolled_up_before);
+        let expired_before = first_retained_day(self.config.keep_raw, now).min(rolled_up_before);
         if complete.is_some() || expired_before > status.expired_before {
             statements.push(
                 Statement::new(ADVANCE)
@@ -155,18 +155,20 @@ impl Maintenance {
     }
 
     /// Returns the roll-up of the slice that ends with `last`, unless the slice is empty.
-    pub fn roll_up(&self, last: &str, now: Timestamp) -> Option<Statement> {
-        let statement = self.slice_statement(ROLL_UP).filter(|_| !last.is_empty())?;
-        Some(statement.text("last", last).number(
+    pub fn roll_up(&self, last_device: &str, now: Timestamp) -> Option<Statement> {
+        let statement = self
+            .slice_statement(ROLL_UP)
+            .filter(|_| !last_device.is_empty())?;
+        Some(statement.text("last", last_device).number(
             "first_hourly_day",
-            first_day(self.config.keep_hourly, now.millis()),
+            first_retained_day(self.config.keep_hourly, now.millis()),
         ))
     }
 
-    pub fn complete_slice(&mut self, last: &str) {
+    pub fn complete_slice(&mut self, last_device: &str) {
         if let Some(rollup) = &mut self.rollup {
-            last.clone_into(&mut rollup.last_device);
-            rollup.is_complete = last.is_empty();
+            last_device.clone_into(&mut rollup.last_device);
+            rollup.is_complete = last_device.is_empty();
         }
     }
 

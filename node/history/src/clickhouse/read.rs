@@ -199,18 +199,19 @@ impl<'a> ReadStep<'a> {
         if self.names_max().is_some()
             && let Some(omitted) = result.buckets.get(BUCKETS_MAX)
         {
-            result.cut = Some(position_of(omitted));
+            result.truncated_at = Some(position_of(omitted));
             result.buckets.truncate(BUCKETS_MAX);
         }
         if result.buckets.len() > BUCKETS_MAX
             || result.first_changes.len() > FIRST_CHANGES_MAX
             || is_timeline_too_large(&result.entries)
         {
-            result.exceeded = Some(LimitExceeded::Size);
+            result.exceeded_limit = Some(LimitExceeded::Size);
         }
 
-        let is_page_full = matches!(self.query, Query::Samples { .. }) && result.cut.is_some();
-        Some(if is_page_full || result.exceeded.is_some() {
+        let is_page_full =
+            matches!(self.query, Query::Samples { .. }) && result.truncated_at.is_some();
+        Some(if is_page_full || result.exceeded_limit.is_some() {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
@@ -224,7 +225,7 @@ impl<'a> ReadStep<'a> {
                 let bucket = read_bucket(row, if *by_device { self.offset } else { 0 })?;
                 let is_omitted = row.u8()? != 0;
                 if is_omitted {
-                    partial.cut = Some(position_of(&bucket));
+                    partial.truncated_at = Some(position_of(&bucket));
                 } else {
                     partial.buckets.push(bucket);
                 }
@@ -242,8 +243,8 @@ impl<'a> ReadStep<'a> {
             Query::Outages { .. } => {
                 let start = read_time(row)?;
                 let outage = Outage {
-                    went: row.u64()?,
-                    came: row.u64()?,
+                    went_offline: row.u64()?,
+                    came_back: row.u64()?,
                     deleted: row.u64()?,
                 };
                 partial.outages.insert(start, outage);

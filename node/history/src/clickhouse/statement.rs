@@ -66,7 +66,7 @@ impl Statement {
     }
 
     /// Returns a request body for each statement of the file.
-    pub fn forms(&self, is_replicated: bool) -> Vec<String> {
+    pub fn multipart_bodies(&self, is_replicated: bool) -> Vec<String> {
         let (engine, arguments) = if is_replicated {
             ("Replicated", REPLICA_ARGUMENTS)
         } else {
@@ -115,7 +115,7 @@ mod tests {
     fn fragments_are_expanded_and_parameters_stay_text() {
         let statement = Statement::new("SELECT 1;\n\n@presence_changes@")
             .texts("names", &["é'\\\r\n", "@replica@"]);
-        let forms = statement.forms(true);
+        let forms = statement.multipart_bodies(true);
 
         assert_eq!(forms.len(), 2);
         let (sql, parameter) = forms[1].split_once("param_names").unwrap();

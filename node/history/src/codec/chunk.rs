@@ -62,7 +62,7 @@ struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    fn all(
+    fn by_layout(
         records: &'a mut [Record<'_>],
         layouts: &'a [Arc<str>],
     ) -> impl Iterator<Item = Self> + use<'a> {
@@ -110,7 +110,7 @@ pub(crate) fn encode(
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(256);
     let mut column = Vec::with_capacity(64);
-    for group in Group::all(records, layouts) {
+    for group in Group::by_layout(records, layouts) {
         out.put_size(group.records.len());
         out.put_size(group.width());
 
@@ -230,7 +230,7 @@ pub(crate) fn read_records(
     mut visit: impl FnMut(Column<'_>),
 ) {
     let mut records = sort_and_dedup(Record::decode_all(records).collect());
-    for group in Group::all(&mut records, layouts) {
+    for group in Group::by_layout(&mut records, layouts) {
         let times = group
             .records
             .iter()

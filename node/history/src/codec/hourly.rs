@@ -77,7 +77,7 @@ fn mask(hours: impl Iterator<Item = bool>) -> u64 {
         .sum()
 }
 
-fn hours_of(mask: u64) -> Vec<u64> {
+fn hours_in_mask(mask: u64) -> Vec<u64> {
     let hours = 0..HOURS as u64;
     hours.filter(|hour| (mask >> hour) & 1 == 1).collect()
 }
@@ -90,7 +90,7 @@ pub(crate) fn read(
     mut visit: impl FnMut(&str, &[Hour]),
 ) -> Option<()> {
     let mut reader = Reader(bytes);
-    let all_hours = hours_of(reader.unsigned()?);
+    let all_hours = hours_in_mask(reader.unsigned()?);
     let times = read_integers(&mut reader, all_hours.len(), i64::cast_unsigned)?;
 
     while !reader.is_empty() {
@@ -101,7 +101,7 @@ pub(crate) fn read(
         }
 
         let columns = &mut Reader(columns);
-        let numbers = hours_of(columns.unsigned()?);
+        let numbers = hours_in_mask(columns.unsigned()?);
         let counts = read_integers(columns, numbers.len(), i64::cast_unsigned)?;
         let mut values = || read_values(columns, numbers.len());
         let mins = values()?;

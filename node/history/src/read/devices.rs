@@ -50,7 +50,7 @@ pub(super) fn page(
     }
     let mut result = context.finish(result);
     // After a timeout, the caller can split the time range.
-    result.exceeded = result.exceeded.and(Some(LimitExceeded::Size));
+    result.exceeded_limit = result.exceeded_limit.and(Some(LimitExceeded::Size));
     result
 }
 
@@ -64,7 +64,7 @@ struct Page<'a> {
 
 impl Page<'_> {
     /// Returns the device's cutoff, or `None` if its records cannot change the page.
-    fn candidate(&self, device: &str) -> Option<u64> {
+    fn candidate_cutoff(&self, device: &str) -> Option<u64> {
         let is_within_page =
             self.names.len() < self.limit || Some(device) < self.names.last().map(String::as_str);
         let is_candidate =
@@ -88,7 +88,7 @@ impl Page<'_> {
             let head = shared.samples.head.read();
             let buffers = head.slots.get(number).map(|slot| &slot.buffers);
             for (device, buffer) in buffers.into_iter().flatten() {
-                if let Some(cutoff) = self.candidate(device)
+                if let Some(cutoff) = self.candidate_cutoff(device)
                     && Record::decode_all(&buffer.records)
                         .any(|record| (from..to).contains(&record.at) && record.received >= cutoff)
                 {
@@ -99,7 +99,7 @@ impl Page<'_> {
     }
 
     fn add_chunk(&mut self, device: &str, chunk: RecordBlock<'_>) -> Option<()> {
-        let Some(cutoff) = self.candidate(device) else {
+        let Some(cutoff) = self.candidate_cutoff(device) else {
             return Some(());
         };
         let (from, to) = self.range.millis();
@@ -123,7 +123,7 @@ impl Page<'_> {
             for day in days.take_while(|_| !context.is_timed_out()) {
                 let ids = key::hourly_ids_of_day(day - file.first_day);
                 context.rows(&shared.hourly, file, ids, |_, row| {
-                    let Some(cutoff) = self.candidate(row.device) else {
+                    let Some(cutoff) = self.candidate_cutoff(row.device) else {
                         return Some(());
                     };
                     let is_wanted = |hour: &hourly::Hour| {

@@ -53,7 +53,7 @@ pub(super) fn timeline(
     }
 
     result.trim_entries(limit);
-    result.exceeded = is_timeline_too_large(&result.entries).then_some(LimitExceeded::Size);
+    result.exceeded_limit = is_timeline_too_large(&result.entries).then_some(LimitExceeded::Size);
     context.finish(result)
 }
 
@@ -86,7 +86,7 @@ pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp
         },
     );
 
-    result.exceeded =
+    result.exceeded_limit =
         (result.first_changes.len() > FIRST_CHANGES_MAX).then_some(LimitExceeded::Size);
     context.finish(result)
 }
@@ -119,8 +119,8 @@ pub(super) fn outages(
 
             let is_offline = |snapshot: PresenceSnapshot| snapshot.state == Presence::Offline;
             match (before.is_some_and(is_offline), after.map(is_offline)) {
-                (false, Some(true)) => outage.went += 1,
-                (true, Some(false)) => outage.came += 1,
+                (false, Some(true)) => outage.went_offline += 1,
+                (true, Some(false)) => outage.came_back += 1,
                 (true, None) => outage.deleted += 1,
                 (false, Some(false) | None) | (true, Some(true)) => {},
             }
@@ -139,8 +139,8 @@ fn visit_presence_changes(
     context: &QueryContext,
     mut visit: impl FnMut(&str, Timestamp, (Option<PresenceSnapshot>, Option<PresenceSnapshot>)) -> bool,
 ) {
-    let times = (after.millis().saturating_add(1), u64::MAX);
-    let scan_range = Cell::new(times);
+    let time_range = (after.millis().saturating_add(1), u64::MAX);
+    let scan_range = Cell::new(time_range);
     let mut read = |device: &str, since: Timestamp, block: RecordBlock<'_>| {
         for entry in decode_entries(block, &scan_range, since)? {
             if let Event::Presence { before, after } = entry.event
@@ -154,7 +154,7 @@ fn visit_presence_changes(
 
     match devices {
         Devices::Named(targets) => {
-            let scan = Scan::for_devices(&shared.changes, targets, times, context);
+            let scan = Scan::for_devices(&shared.changes, targets, time_range, context);
             for Target { device, since } in targets {
                 scan.visit_device(device, &scan_range, false, |block| {
                     read(device, *since, block)
@@ -162,7 +162,7 @@ fn visit_presence_changes(
             }
         },
         Devices::Share(keys) => {
-            let scan = Scan::for_key_range(&shared.changes, *keys, times, context);
+            let scan = Scan::for_key_range(&shared.changes, *keys, time_range, context);
             scan.visit_all(*keys, &scan_range, |device, block| {
                 read(device, shared.cutoff(device), block)
             });

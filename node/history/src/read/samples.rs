@@ -57,7 +57,7 @@ pub(super) fn page(
             if result.samples.len() > trim_threshold {
                 result.trim_samples(limit);
                 trim_threshold = 2 * result.samples.len();
-                let cutoff = result.cut.filter(|cutoff| cutoff.device == device);
+                let cutoff = result.truncated_at.filter(|cutoff| cutoff.device == device);
                 scan_range.set((
                     from.millis(),
                     cutoff.map_or(0, |cutoff| cutoff.at.millis() + 1),
@@ -65,7 +65,7 @@ pub(super) fn page(
             }
             decoded
         });
-        if result.cut.is_some() || result.samples.len() > limit as usize {
+        if result.truncated_at.is_some() || result.samples.len() > limit as usize {
             break;
         }
     }

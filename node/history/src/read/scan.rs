@@ -60,7 +60,7 @@ impl QueryContext {
     }
 
     /// Returns the value, or records the read error and returns `None`.
-    pub(super) fn check<T>(
+    pub(super) fn ok_or_report<T>(
         &self,
         folder: &Folder,
         path: &Path,
@@ -94,7 +94,7 @@ impl QueryContext {
         is_selected: impl Fn(&Period) -> bool,
     ) -> Vec<OpenPartition> {
         let periods = folder.periods().map_err(FileError::from);
-        let periods = self.check(folder, &folder.path, periods);
+        let periods = self.ok_or_report(folder, &folder.path, periods);
         let periods = periods.into_iter().flatten().filter(is_selected);
 
         let partitions = periods.filter_map(|period| {
@@ -103,7 +103,8 @@ impl QueryContext {
                 self.is_damaged.set(self.is_damaged.get() || overlaps);
                 return None;
             }
-            let partition = self.check(folder, &period.path, Partition::read(&period.path))??;
+            let partition =
+                self.ok_or_report(folder, &period.path, Partition::open_for_read(&period.path))??;
             Some(OpenPartition {
                 first_day: period.first_day,
                 end_day: period.end_day,
@@ -124,17 +125,17 @@ impl QueryContext {
     ) {
         let result = file.partition.rows(ids, |id, bytes| {
             let visited = Row::decode(bytes).and_then(|row| visit(id, row));
-            self.check(folder, &file.path, visited.ok_or(FileError::Checksum));
+            self.ok_or_report(folder, &file.path, visited.ok_or(FileError::Checksum));
         });
-        self.check(folder, &file.path, result);
+        self.ok_or_report(folder, &file.path, result);
     }
 
     pub(super) fn finish(&self, result: QueryResult) -> QueryResult {
         let time_exceeded = self.timed_out.get().then_some(LimitExceeded::Time);
         let is_damaged = self.is_damaged.get();
-        match result.exceeded.max(time_exceeded) {
+        match result.exceeded_limit.max(time_exceeded) {
             Some(exceeded) => QueryResult {
-                exceeded: Some(exceeded),
+                exceeded_limit: Some(exceeded),
                 ..QueryResult::default()
             },
             None => QueryResult {
@@ -160,7 +161,7 @@ impl<'a> Scan<'a> {
     pub(super) fn for_devices(
         table: &'a Table,
         devices: &[Target],
-        times: (u64, u64),
+        time_range: (u64, u64),
         context: &'a QueryContext,
     ) -> Self {
         let head = table.head.read();
@@ -173,14 +174,14 @@ impl<'a> Scan<'a> {
         let first_journals = head.slots.each_ref().map(|slot| slot.first_journal);
         drop(head);
 
-        Self::new(table, buffers, &first_journals, times, context)
+        Self::new(table, buffers, &first_journals, time_range, context)
     }
 
     /// Creates a scan of all devices in a key range.
     pub(super) fn for_key_range(
         table: &'a Table,
         keys: KeyRange,
-        times: (u64, u64),
+        time_range: (u64, u64),
         context: &'a QueryContext,
     ) -> Self {
         let head = table.head.read();
@@ -190,21 +191,21 @@ impl<'a> Scan<'a> {
         let buffers = buffers.collect();
         let first_journals = head.slots.each_ref().map(|slot| slot.first_journal);
         drop(head);
-        Self::new(table, buffers, &first_journals, times, context)
+        Self::new(table, buffers, &first_journals, time_range, context)
     }
 
     fn new(
         table: &'a Table,
         buffers: HashMap<Box<str>, Buffer>,
         first_journals: &[Option<u64>; SLOTS],
-        times: (u64, u64),
+        time_range: (u64, u64),
         context: &'a QueryContext,
     ) -> Self {
         let folder = &table.folder;
         // Any file may hold late chunks for this time range.
-        let files = context.open(folder, times, |_| true).into_iter();
+        let files = context.open(folder, time_range, |_| true).into_iter();
         let files = files.filter_map(|file| {
-            let windows = context.check(folder, &file.path, file.partition.windows())??;
+            let windows = context.ok_or_report(folder, &file.path, file.partition.windows())??;
             Some((file, windows))
         });
 
@@ -232,7 +233,7 @@ impl<'a> Scan<'a> {
         }
 
         let keys = KeyRange::single(Key::for_device(device));
-        self.chunks(keys, scan_range, backwards, |row_device, block| {
+        self.visit_chunks(keys, scan_range, backwards, |row_device, block| {
             if row_device == device {
                 visit(block)
             } else {
@@ -252,13 +253,13 @@ impl<'a> Scan<'a> {
         scan_range: &ScanRange,
         mut visit: impl FnMut(&str, RecordBlock<'_>) -> Option<()>,
     ) {
-        self.chunks(keys, scan_range, false, &mut visit);
+        self.visit_chunks(keys, scan_range, false, &mut visit);
         for (device, buffer) in &self.buffers {
             visit(device, RecordBlock::Buffer(buffer));
         }
     }
 
-    fn chunks(
+    fn visit_chunks(
         &self,
         keys: KeyRange,
         scan_range: &ScanRange,
@@ -273,7 +274,7 @@ impl<'a> Scan<'a> {
         for (file, (first, last)) in ordered(self.files.iter(), backwards) {
             let mut read = |ids: (i64, i64), late: i64| {
                 self.context.rows(self.folder, file, ids, |id, row| {
-                    if id & LATE != late || self.is_copied(&row) {
+                    if id & LATE != late || self.is_also_buffered(&row) {
                         return Some(());
                     }
                     visit(
@@ -292,7 +293,7 @@ impl<'a> Scan<'a> {
             }
 
             let late = file.partition.late_chunks(keys, scan_range.get());
-            let late = self.context.check(self.folder, &file.path, late);
+            let late = self.context.ok_or_report(self.folder, &file.path, late);
             for (id, first, last) in ordered(late.into_iter().flatten(), backwards) {
                 if overlaps((first, last.saturating_add(1))) {
                     read((id, id), LATE);
@@ -301,7 +302,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    fn is_copied(&self, row: &Row<'_>) -> bool {
+    fn is_also_buffered(&self, row: &Row<'_>) -> bool {
         let first = self.first_journals.get(Key::for_device(row.device).slot());
         matches!(first, Some(Some(first)) if row.source >= *first)
     }

@@ -63,7 +63,7 @@ pub(super) fn buckets(
         metrics: BTreeMap::new(),
         count: 0,
         names_left: usize::MAX,
-        cutoff: None,
+        truncated_at: None,
     };
     let names_max = names_max(devices.len(), range, step, by_device);
 
@@ -185,7 +185,7 @@ struct Totals {
     count: usize,
     /// Number of new names that the current device may still add.
     names_left: usize,
-    cutoff: Option<Position>,
+    truncated_at: Option<Position>,
 }
 
 impl Totals {
@@ -200,7 +200,7 @@ impl Totals {
         if !self.metrics.contains_key(metric) {
             let Some(names_left) = self.names_left.checked_sub(1) else {
                 let at = Timestamp::from_millis(from);
-                self.cutoff = Some(Position {
+                self.truncated_at = Some(Position {
                     device,
                     at,
                     received: at,
@@ -240,8 +240,8 @@ impl Totals {
 
         let mut result = QueryResult {
             buckets: buckets.collect(),
-            cut: self.cutoff,
-            exceeded: (self.count > BUCKETS_MAX).then_some(LimitExceeded::Size),
+            truncated_at: self.truncated_at,
+            exceeded_limit: (self.count > BUCKETS_MAX).then_some(LimitExceeded::Size),
             ..QueryResult::default()
         };
         result.sort_buckets();

@@ -11,7 +11,7 @@ fn stores(node: &Fixture) -> Inherited {
 
 fn copy(from: &Inherited, name: &str, root: &Path, restored: Option<u64>) {
     let path = FilePath {
-        restored,
+        restored_store: restored,
         ..FilePath::parse(name).unwrap()
     };
     if let Snapshot::Open(mut file) = from.snapshot(None, name).unwrap() {

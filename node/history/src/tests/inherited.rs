@@ -20,7 +20,7 @@ fn a_paused_history_keeps_its_files_and_its_copy_has_every_sample_once() {
         source.send("oven", time, &[("t", value)]);
         source.set_time(time + if value < 3.0 { HOUR } else { 0 });
     }
-    from.pause(true);
+    from.set_paused(true);
     let manifest = from.manifest(None).unwrap();
     source.set_time(START + 2 * DAY);
     let samples = source.samples("oven");
@@ -32,13 +32,13 @@ fn a_paused_history_keeps_its_files_and_its_copy_has_every_sample_once() {
     to.write(7, "samples/9.journal", 0, b"left by an earlier attempt")
         .unwrap();
     for (path, bytes) in &sizes {
-        assert!(to.seal(7, &sizes).is_err(), "{path} is missing");
+        assert!(to.finalize_copy(7, &sizes).is_err(), "{path} is missing");
         for offset in (0..*bytes).step_by(5_000) {
             let chunk = from.read(None, path, offset, 5_000).unwrap();
             to.write(7, path, offset, &chunk).unwrap();
         }
     }
-    to.seal(7, &sizes).unwrap();
+    to.finalize_copy(7, &sizes).unwrap();
     assert!(to.manifest(Some(7)).unwrap().keys().eq(sizes.keys()));
 
     heir.set_time(START + 2 * DAY);

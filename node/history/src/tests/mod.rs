@@ -152,7 +152,7 @@ impl Fixture {
             });
             let samples = answer.samples.iter();
             all.extend(samples.map(|sample| (sample.position.at.millis(), sample.value)));
-            after = answer.cut;
+            after = answer.truncated_at;
             if after.is_none() {
                 return all;
             }

@@ -77,8 +77,8 @@ fn outages_are_counted_by_step_and_all_later_ones_together() {
         (
             at(START + hour * HOUR),
             Outage {
-                went,
-                came,
+                went_offline: went,
+                came_back: came,
                 deleted,
             },
         )

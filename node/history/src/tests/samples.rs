@@ -215,7 +215,7 @@ fn pages_of_two_nodes_merge_without_a_gap_or_a_repeat() {
         assert!(all.samples.len() <= 10);
         let places = all.samples.iter().map(|sample| sample.position);
         read.extend(places.map(|place| (place.device, place.at.millis())));
-        after = all.cut;
+        after = all.truncated_at;
     }
     assert_eq!(read, sent);
 }
@@ -240,14 +240,17 @@ fn high_metric_cardinality_does_not_affect_other_devices() {
         })
     };
     let merged = query(&["rogue", "a"], false);
-    assert_eq!((merged.buckets.len(), merged.cut.is_some()), (1001, true));
     assert_eq!(
-        query(&["rogue", "a"], true).exceeded,
+        (merged.buckets.len(), merged.truncated_at.is_some()),
+        (1001, true)
+    );
+    assert_eq!(
+        query(&["rogue", "a"], true).exceeded_limit,
         Some(LimitExceeded::Size)
     );
     let rogue_only = query(&["rogue"], true);
     assert_eq!(
-        (rogue_only.buckets.len(), rogue_only.cut.is_some()),
+        (rogue_only.buckets.len(), rogue_only.truncated_at.is_some()),
         (20_000, true)
     );
 

@@ -20,7 +20,7 @@ pub(super) struct Journal {
     /// File numbers, oldest first.
     numbers: VecDeque<u64>,
     /// The highest number that was ever used.
-    last: u64,
+    last_number: u64,
     /// The newest file, while it is open for writing.
     open_file: Option<File>,
     is_synced: bool,
@@ -28,14 +28,16 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Opens the journal. `flushed` is the highest file number that chunks refer to.
-    pub(super) fn open(folder: &Folder, flushed: u64) -> io::Result<Self> {
+    pub(super) fn open(folder: &Folder, flushed_journal: u64) -> io::Result<Self> {
         let names = folder.names()?.into_iter();
         let numbers =
             names.filter_map(|name| name.strip_suffix(JOURNAL_SUFFIX)?.parse::<u64>().ok());
         let mut numbers: Vec<_> = numbers.collect();
         numbers.sort_unstable();
         Ok(Self {
-            last: numbers.last().map_or(flushed, |last| flushed.max(*last)),
+            last_number: numbers
+                .last()
+                .map_or(flushed_journal, |last| flushed_journal.max(*last)),
             numbers: numbers.into(),
             open_file: None,
             is_synced: true,
@@ -54,9 +56,9 @@ impl Journal {
         } else {
             // Numbers derive from the clock, so they increase even if the file that recorded the
             // last number is lost.
-            let number = (self.last + 1).max(now / 1000);
+            let number = (self.last_number + 1).max(now / 1000);
             let file = folder.create(&path(folder, number))?;
-            self.last = number;
+            self.last_number = number;
             self.numbers.push_back(number);
             folder.sync()?;
             file
@@ -68,7 +70,7 @@ impl Journal {
         file.write_all(batch)?;
         self.open_file = Some(file);
         self.is_synced = false;
-        Ok(self.last)
+        Ok(self.last_number)
     }
 
     pub(super) const fn is_synced(&self) -> bool {
@@ -89,12 +91,12 @@ impl Journal {
     pub(super) fn rotate(&mut self) -> io::Result<u64> {
         let synced = self.sync();
         self.open_file = None;
-        synced.map(|()| self.last)
+        synced.map(|()| self.last_number)
     }
 
     /// Deletes the files before `first_needed`; all if none is needed.
     pub(super) fn trim(&mut self, folder: &Folder, first_needed: Option<u64>) -> io::Result<()> {
-        let open_file_number = self.open_file.as_ref().map(|_| self.last);
+        let open_file_number = self.open_file.as_ref().map(|_| self.last_number);
         let first_needed = first_needed.or(open_file_number).unwrap_or(u64::MAX);
         while let Some(oldest) = self
             .numbers

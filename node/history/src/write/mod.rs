@@ -6,5 +6,5 @@ mod rollup;
 mod table;
 mod writer;
 
-pub(crate) use retention::first_day;
+pub(crate) use retention::first_retained_day;
 pub(crate) use writer::Writer;

@@ -32,7 +32,7 @@ impl SpaceState {
 }
 
 /// Returns the first day within the retention period.
-pub(crate) fn first_day(retention: Duration, now: u64) -> u64 {
+pub(crate) fn first_retained_day(retention: Duration, now: u64) -> u64 {
     let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
     now.saturating_sub(retention) / DAY
 }
@@ -46,7 +46,7 @@ pub(super) fn expire(
     is_needed: impl Fn(&Period) -> bool,
 ) -> io::Result<()> {
     for period in folder.periods()? {
-        if period.end_day <= first_day(retention, now) && !is_needed(&period) {
+        if period.end_day <= first_retained_day(retention, now) && !is_needed(&period) {
             files::remove(&period.path)?;
         }
     }
@@ -63,7 +63,7 @@ pub(super) fn reclaim_space(
     is_needed: impl Fn(Part, &Period) -> bool,
 ) -> io::Result<SpaceState> {
     loop {
-        let mut sizes = folders.map(|folder| (folder.measure(), folder));
+        let mut sizes = folders.map(|folder| (folder.measure_size(), folder));
         let total: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         let free = environment.free_bytes();
         let space = if free < config.free_bytes_min {

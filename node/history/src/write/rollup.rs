@@ -75,7 +75,7 @@ impl Rollup {
     }
 
     fn try_step(&mut self, samples: &Folder, hourly: &Folder) -> Result<bool, FileError> {
-        let Some(source) = Partition::read(&self.source.path)? else {
+        let Some(source) = Partition::open_for_read(&self.source.path)? else {
             return Ok(true);
         };
         if source.is_rolled_up()? {
@@ -87,7 +87,7 @@ impl Rollup {
         let mut writer = HourlyWriter::new(hourly);
         while share < KEY_RANGES && (share == self.next_share || started.elapsed() < STEP_BUDGET) {
             let mut keys = BTreeSet::new();
-            self.chunks(
+            self.visit_chunks(
                 &source,
                 samples,
                 KeyRange::share(share, KEY_RANGES),
@@ -114,13 +114,13 @@ impl Rollup {
         }
 
         drop(source);
-        let source = Partition::write(samples, &self.source.path)?;
+        let source = Partition::open_for_write(samples, &self.source.path)?;
         source.set_rolled_up(true)?;
         source.commit().map(|()| true)
     }
 
     /// Visits the readable chunks in a key range.
-    fn chunks(
+    fn visit_chunks(
         &self,
         source: &Partition,
         samples: &Folder,
@@ -152,7 +152,7 @@ impl Rollup {
         key: Key,
     ) -> Result<BTreeMap<String, Totals>, FileError> {
         let mut devices = BTreeMap::<String, Totals>::new();
-        self.chunks(source, samples, KeyRange::single(key), |row| {
+        self.visit_chunks(source, samples, KeyRange::single(key), |row| {
             let totals = devices.entry(row.device.to_owned()).or_default();
             let cutoff = self.erasures.read().cutoff(row.device).millis();
             let add = |column: Column<'_>| totals.add(column, &self.days, cutoff);
@@ -259,7 +259,7 @@ impl<'a> HourlyWriter<'a> {
 
         let result = match self.open_partitions.entry(period.clone()) {
             Entry::Occupied(occupied) => put_row(occupied.into_mut()),
-            Entry::Vacant(vacant) => Partition::write(folder, &period.path)
+            Entry::Vacant(vacant) => Partition::open_for_write(folder, &period.path)
                 .and_then(|partition| put_row(vacant.insert(partition))),
         };
         result.map_err(|error| {

@@ -39,7 +39,7 @@ impl TableWriter {
         let flushed = read_flush_positions(&table)?;
         for (slot, flushed) in table.head.write().slots.iter_mut().zip(flushed) {
             *slot = Slot {
-                flushed,
+                flushed_journal: flushed,
                 ..Slot::default()
             };
         }
@@ -84,7 +84,7 @@ impl TableWriter {
     pub(super) fn flush_due(&mut self, now: u64) -> Result<(), FileError> {
         // A due time more than one window ahead means that the clock was set back.
         let is_due = |due: u64| due <= now || due > now + WINDOW;
-        let mut slots = self.slots(|slot| slot.due.is_some_and(is_due));
+        let mut slots = self.slots(|slot| slot.flush_at.is_some_and(is_due));
         slots.extend(self.table.head.read().slots_to_evict(self.bytes_max));
         if !slots.is_empty() {
             let number = self.journal.rotate()?;
@@ -113,13 +113,13 @@ impl TableWriter {
         let _guard = self.table.flush_lock.lock();
 
         let write = || {
-            let mut partition = Partition::write(folder, &path)?;
+            let mut partition = Partition::open_for_write(folder, &path)?;
             // Only this thread adds records, so the read lock rarely blocks another thread.
             let head = head.read();
             for (number, slot) in head.slots.iter().enumerate() {
                 if slots.contains(&number) {
                     write_slot(&mut partition, &self.table, slot, journal, now / WINDOW)?;
-                    partition.set_flushed(number, journal)?;
+                    partition.set_flushed_journal(number, journal)?;
                 }
             }
             // The file may already be rolled up if the clock was set back.
@@ -150,11 +150,11 @@ fn read_flush_positions(table: &Table) -> Result<[u64; SLOTS], FileError> {
     let periods = table.folder.periods()?;
     for period in periods.iter().filter(|period| !period.is_set_aside) {
         let mut read = || {
-            let Some(partition) = Partition::read(&period.path)? else {
+            let Some(partition) = Partition::open_for_read(&period.path)? else {
                 return Ok(());
             };
             for (slot, flushed) in flushed.iter_mut().enumerate() {
-                *flushed = partition.flushed(slot)?.max(*flushed);
+                *flushed = partition.flushed_journal(slot)?.max(*flushed);
             }
             Ok::<_, FileError>(())
         };

@@ -47,7 +47,7 @@ pub(crate) struct Writer {
     tables: [TableState; 3],
     rollup: Option<Rollup>,
     /// Day files that are known to be rolled up.
-    rolled_up: BTreeSet<u64>,
+    rolled_up_days: BTreeSet<u64>,
     /// The rollup waits for the next maintenance run.
     is_rollup_paused: bool,
     space: SpaceState,
@@ -67,7 +67,7 @@ impl Writer {
                 has_failed: false,
             }),
             rollup: None,
-            rolled_up: BTreeSet::new(),
+            rolled_up_days: BTreeSet::new(),
             is_rollup_paused: false,
             space: SpaceState::Enough,
             synced_at: Instant::now(),
@@ -158,9 +158,10 @@ impl Writer {
         let config = &shared.config;
         let today = now / DAY;
         // Today's file still receives chunks, even if the clock was set back to it.
-        self.rolled_up.retain(|day| *day < today);
-        let awaits_rollup =
-            |period: &Period| !period.is_set_aside && !self.rolled_up.contains(&period.first_day);
+        self.rolled_up_days.retain(|day| *day < today);
+        let awaits_rollup = |period: &Period| {
+            !period.is_set_aside && !self.rolled_up_days.contains(&period.first_day)
+        };
         let is_needed =
             |part: Part, period: &Period| part == Part::Samples && awaits_rollup(period);
 
@@ -185,7 +186,7 @@ impl Writer {
         if self.rollup.is_none() {
             let mut periods = shared.folder(Part::Samples).periods()?.into_iter();
             let next = periods.find(|period| period.end_day <= today && awaits_rollup(period));
-            let first_day = retention::first_day(config.keep_hourly, now);
+            let first_day = retention::first_retained_day(config.keep_hourly, now);
             self.rollup =
                 next.map(|period| Rollup::new(period, first_day, Arc::clone(&shared.erasures)));
         }
@@ -213,7 +214,7 @@ impl Writer {
             Ok(false) if self.space == SpaceState::DiskFull => self.maintain(now),
             Ok(false) => {},
             Ok(true) => {
-                self.rolled_up.insert(rollup.day());
+                self.rolled_up_days.insert(rollup.day());
                 self.rollup = None;
                 self.maintain(now);
             },

@@ -179,7 +179,7 @@ async fn upload(
         name,
         verb: Verb::Replace(spec.to_text()),
         conditions: Conditions::default(),
-        by: caller.name.to_string(),
+        caller: caller.name.to_string(),
     };
     let store_change = async {
         services

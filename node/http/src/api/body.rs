@@ -27,11 +27,11 @@ pub(super) const UNSET_MARKER: &str = "unset_marker";
 pub(super) fn object(
     headers: &HeaderMap,
     body: &[u8],
-    accepted: &[&str],
+    media_types: &[&str],
 ) -> Result<JsonObject, Problem> {
-    check_type(headers, accepted)?;
+    check_content_type(headers, media_types)?;
     match read(body)? {
-        Json::Object(fields) if accepted == MERGE_PATCH && has_unset_marker(&fields) => {
+        Json::Object(fields) if media_types == MERGE_PATCH && has_unset_marker(&fields) => {
             let detail = "the client sent unset fields as null, which would remove them: send only the fields to change. In a generated Python client, use the constructor or a plain dict instead of `from_dict`";
             Err(Problem::invalid("#", "invalid", detail))
         },
@@ -127,7 +127,7 @@ pub(super) fn text(fields: JsonObject) -> String {
 }
 
 /// Checks that the content type is in `accepted` and the charset is UTF-8.
-pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), Problem> {
+pub(super) fn check_content_type(headers: &HeaderMap, media_types: &[&str]) -> Result<(), Problem> {
     let content_type = headers
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok())
@@ -138,7 +138,7 @@ pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), P
 
     let cause = if media_type.is_empty() {
         "the request has no Content-Type".to_owned()
-    } else if !accepted.iter().any(matches_type) {
+    } else if !media_types.iter().any(matches_type) {
         format!("the Content-Type is `{media_type}`")
     } else if let Some(charset) = parts.find_map(unsupported_charset) {
         format!("the charset is `{charset}`, but only UTF-8 is supported")
@@ -146,7 +146,7 @@ pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), P
         return Ok(());
     };
 
-    let expected = accepted.join(" or ");
+    let expected = media_types.join(" or ");
     let detail = format!("{cause}; send {expected}");
     Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail))
 }

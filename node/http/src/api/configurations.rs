@@ -257,7 +257,7 @@ async fn reconcile_shadow(
             ConfigAction::Unmanaged => return Ok((current, None)),
             ConfigAction::Update(_, payload) => payload,
         };
-        let Some(request) = request(&plan, shadow::Verb::Update, payload) else {
+        let Some(request) = shadow_request(&plan, shadow::Verb::Update, payload) else {
             break;
         };
 
@@ -281,7 +281,7 @@ async fn reconcile_shadow(
     Err(Problem::new(Kind::Conflict).with_detail(detail))
 }
 
-fn request(plan: &ConfigPlan, verb: shadow::Verb, payload: Bytes) -> Option<Request> {
+fn shadow_request(plan: &ConfigPlan, verb: shadow::Verb, payload: Bytes) -> Option<Request> {
     let name = plan.delivery().shadow.clone()?;
     Some(Request {
         shadow: ShadowKind::Named(name),
@@ -296,7 +296,7 @@ async fn read_configuration_shadow(
     plan: &ConfigPlan,
     id: &DeviceId,
 ) -> Result<ConfigShadow, Refused> {
-    match request(plan, shadow::Verb::Get, Bytes::new()) {
+    match shadow_request(plan, shadow::Verb::Get, Bytes::new()) {
         Some(request) => Ok(read(&services.devices.shadow(id, request).await?)),
         None => Ok(ConfigShadow::default()),
     }

@@ -296,7 +296,7 @@ impl Parameters {
     }
 
     /// Decodes the pagination cursor.
-    pub(super) fn after<T>(
+    pub(super) fn parse_cursor<T>(
         &self,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, Problem> {

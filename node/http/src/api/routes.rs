@@ -63,7 +63,7 @@ pub(crate) struct Route {
     pub(super) description: Option<Description>,
     /// The resource kind of a catalog route. The handler receives it as a request extension.
     pub(super) kind: Option<Kind>,
-    call: Box<Call>,
+    handler: Box<Call>,
     query_names: OnceLock<Vec<String>>,
 }
 
@@ -104,7 +104,7 @@ impl Route {
             policy,
             description: None,
             kind: None,
-            call: if HAS_HANDLERS {
+            handler: if HAS_HANDLERS {
                 Box::new(move |request, context| handler.clone().call(request, context))
             } else {
                 Box::new(|_, _| unreachable!("tests that call a route belong in `tests/http`"))
@@ -130,7 +130,7 @@ impl Route {
         if let Some(kind) = self.kind {
             parts.extensions.insert(kind);
         }
-        Ok((self.call)(Request::from_parts(parts, body), context).await)
+        Ok((self.handler)(Request::from_parts(parts, body), context).await)
     }
 
     fn query_names(&self) -> Vec<&str> {

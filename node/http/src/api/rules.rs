@@ -204,13 +204,13 @@ async fn test(
     let engine = Arc::clone(&context.services.cluster.0.rules);
     let mut shadows = Shadows::new();
     loop {
-        let attempt = {
+        let evaluation = {
             let context = Context::clone(&context);
             let test = test.clone();
             let shadows = shadows.clone();
             move || evaluate(&context, test, &shadows)
         };
-        let key = match engine.run_test(attempt).await?? {
+        let key = match engine.run_test(evaluation).await?? {
             ControlFlow::Break(result) => return Ok((Extension(Change::Nothing), Json(result))),
             ControlFlow::Continue(key) => key,
         };

@@ -59,7 +59,7 @@ impl DeviceAudit {
             StatusCode::CREATED
         };
         let entry = Entry {
-            stamp: self.audit.writer.stamp(),
+            id: self.audit.writer.next_entry_id(),
             verb: change.verb.to_owned(),
             kind: "device".to_owned(),
             name: Some(change.device.to_string()),

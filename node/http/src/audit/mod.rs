@@ -60,7 +60,7 @@ use crate::{
 pub(crate) struct Audit {
     writer: Arc<AuditWriter>,
     /// One permit per change in progress. Changes continue after the client disconnects.
-    changes: Arc<Semaphore>,
+    change_permits: Arc<Semaphore>,
     /// Bytes of entries by caller.
     rate: ByteRate,
     trusted_callers: TrustedNames,
@@ -81,7 +81,7 @@ impl Audit {
             .saturating_mul(2);
         Arc::new(Self {
             writer: AuditWriter::start(services, stop),
-            changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
+            change_permits: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             trusted_callers: limits.trusted_callers.clone(),
             rate: ByteRate::new(
                 Quota::AuditBytes,
@@ -100,7 +100,7 @@ impl Audit {
 
     /// Returns the caller that an entry is charged to; administrators have no quota. A caller above the quota cannot make changes:
     /// dropping its entries instead would let it hide them.
-    fn admit(&self, request: &Request) -> Result<Option<Arc<str>>, Problem> {
+    fn check_caller_quota(&self, request: &Request) -> Result<Option<Arc<str>>, Problem> {
         let caller = request
             .extensions()
             .get::<Principal>()
@@ -120,13 +120,15 @@ impl Audit {
         quota_key: Option<&str>,
     ) {
         match outcome {
-            AuditOutcome::Changed if !is_report(&entry) => {
+            AuditOutcome::Changed if !is_device_shadow_write(&entry) => {
                 if let Some(quota_key) = quota_key {
                     self.rate.charge(quota_key, entry.estimated_bytes());
                 }
                 match provisional {
                     Some((shard, stamp)) => {
-                        self.writer.finish(shard, Entry { stamp, ..entry }).await;
+                        self.writer
+                            .finish(shard, Entry { id: stamp, ..entry })
+                            .await;
                     },
                     None => self.writer.write(entry).await,
                 }
@@ -176,10 +178,10 @@ async fn run_audited(
         return Ok(next.run(request).await);
     };
 
-    let quota_key = audit.admit(&request)?;
+    let quota_key = audit.check_caller_quota(&request)?;
     DeviceAudit::attach(&audit, &mut request, &action, quota_key.as_ref());
     let share = request.extensions().get::<Share>().cloned();
-    let permit = Arc::clone(&audit.changes).try_acquire_owned();
+    let permit = Arc::clone(&audit.change_permits).try_acquire_owned();
     let permit = permit
         .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many changes at once"))?;
 
@@ -212,14 +214,14 @@ async fn run_audited(
         let base_entry = match response.extensions().get::<Principal>() {
             // A login establishes the principal only in its response.
             Some(principal) => Entry {
-                by: principal.name.as_ref().to_owned(),
-                proof: proof(&principal.auth_method),
+                caller: principal.name.as_ref().to_owned(),
+                credential: audit_credential(&principal.auth_method),
                 ..base_entry
             },
             None => base_entry,
         };
         let entry = Entry {
-            stamp: audit.writer.stamp(),
+            id: audit.writer.next_entry_id(),
             ..action.entry(base_entry, status, response)
         };
 
@@ -249,8 +251,8 @@ async fn run_audited(
 
 /// Returns `true` if a device wrote its own shadow. That is telemetry, which is not audited over
 /// MQTT either.
-fn is_report(entry: &Entry) -> bool {
-    matches!(entry.proof, AuditCredential::Certificate(_)) && entry.kind == "shadow"
+fn is_device_shadow_write(entry: &Entry) -> bool {
+    matches!(entry.credential, AuditCredential::Certificate(_)) && entry.kind == "shadow"
 }
 
 /// Classification of a request for the audit log.
@@ -280,19 +282,22 @@ fn classify_outcome(action: &AuditAction, status: StatusCode, response: &Respons
 fn caller_entry(request: &Request) -> Entry {
     let extensions = request.extensions();
     let (actor, proof) = match extensions.get::<Principal>() {
-        Some(principal) => (principal.name.as_ref(), proof(&principal.auth_method)),
+        Some(principal) => (
+            principal.name.as_ref(),
+            audit_credential(&principal.auth_method),
+        ),
         None => ("local", AuditCredential::Local),
     };
     let id = extensions.get::<RequestId>();
 
     Entry {
-        stamp: AuditId::default(),
-        by: actor.to_owned(),
-        proof,
+        id: AuditId::default(),
+        caller: actor.to_owned(),
+        credential: proof,
         address: extensions
             .get::<ClientAddress>()
             .map(|ClientAddress(ip)| ip.to_canonical()),
-        request: id.map_or_else(String::new, |RequestId(id)| id.as_ref().to_owned()),
+        request_id: id.map_or_else(String::new, |RequestId(id)| id.as_ref().to_owned()),
         verb: String::new(),
         kind: String::new(),
         name: None,
@@ -304,7 +309,7 @@ fn caller_entry(request: &Request) -> Entry {
     }
 }
 
-fn proof(method: &access::AuthMethod) -> AuditCredential {
+fn audit_credential(method: &access::AuthMethod) -> AuditCredential {
     match method {
         access::AuthMethod::Session(id) => AuditCredential::Session(id.as_str().to_owned()),
         access::AuthMethod::Token(name) => AuditCredential::Token(name.as_str().to_owned()),

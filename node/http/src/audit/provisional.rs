@@ -53,7 +53,7 @@ impl Provisional {
 
         let provisional = Arc::new(Self {
             entry: Entry {
-                stamp: writer.stamp(),
+                id: writer.next_entry_id(),
                 ..entry
             },
             writer: Arc::clone(writer),
@@ -65,7 +65,7 @@ impl Provisional {
 
     /// Returns the shard and the ID of the entry, if it was stored.
     pub(super) fn stored(&self) -> Option<(ShardId, AuditId)> {
-        Some((*self.shard.get()?, self.entry.stamp))
+        Some((*self.shard.get()?, self.entry.id))
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn write_provisional(request: &mut Request) -> Result<(), Refus
 /// two commits for nothing.
 fn is_never_a_change(entry: &Entry, permission: Permission) -> bool {
     let action = (entry.kind.as_str(), entry.verb.as_str());
-    matches!(entry.proof, AuditCredential::Certificate(_))
+    matches!(entry.credential, AuditCredential::Certificate(_))
         || matches!(
             action,
             (_, "heartbeat" | "test" | "backup")

@@ -140,7 +140,7 @@ pub(super) async fn authenticate(
     let mut auth = auth.await;
 
     let credential = Credential::from_request(&guard, &auth, &parts).filter(|_| !is_diagnostic);
-    let _share = match share_of_device(&auth, &parts) {
+    let _share = match acquire_device_share(&auth, &parts) {
         Ok(share) => share,
         Err(problem) => return problem.into_response(),
     };
@@ -196,7 +196,7 @@ pub(crate) async fn identify_requester(
 
 /// The outer middleware counts requests by certificate. This counts them again by device, which may
 /// have many certificates.
-fn share_of_device(auth: &AuthContext, request: &Parts) -> Result<Share, Problem> {
+fn acquire_device_share(auth: &AuthContext, request: &Parts) -> Result<Share, Problem> {
     match request.extensions.get::<Arc<Pool>>() {
         Some(slots) if auth.is_device() => Ok(slots
             .shares
@@ -232,7 +232,7 @@ impl Guard {
                 }
                 let peer = request.extensions.get::<Peer>();
                 match peer.filter(|peer| !peer.certificates.is_empty()) {
-                    Some(peer) => by_certificate(devices.as_ref(), peer).await,
+                    Some(peer) => authenticate_certificate(devices.as_ref(), peer).await,
                     None => AuthContext::anonymous(None),
                 }
             },
@@ -309,7 +309,7 @@ fn has_secret(headers: &HeaderMap) -> bool {
     token(headers).is_some() || Cookie::read(headers).is_some()
 }
 
-pub(super) async fn by_certificate(devices: &AccessControl, peer: &Peer) -> AuthContext {
+pub(super) async fn authenticate_certificate(devices: &AccessControl, peer: &Peer) -> AuthContext {
     let source = umbel_services::identity::Source {
         address: peer.address,
         chain: &peer.certificates,

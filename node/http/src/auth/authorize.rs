@@ -32,7 +32,7 @@ use crate::{
 const CSRF: &str = "x-csrf-token";
 
 /// Authorizes a request and passes the caller's device scope to the handler.
-pub(super) async fn permit(
+pub(super) async fn authorize_request(
     State(services): State<Arc<Services>>,
     Extension(auth): Extension<AuthContext>,
     segments: Result<RawPathParams, RawPathParamsRejection>,

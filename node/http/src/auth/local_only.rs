@@ -32,7 +32,7 @@ impl Default for LocalOnlyGatekeeper {
     }
 }
 
-fn unknown<T>() -> Result<T, AuthenticationError> {
+fn no_users_error<T>() -> Result<T, AuthenticationError> {
     Err(AuthenticationError::Unauthenticated(
         "this node has no users".into(),
     ))
@@ -44,11 +44,11 @@ impl Gatekeeper for LocalOnlyGatekeeper {
     }
 
     fn token(&self, _secret: &str) -> Result<Principal, AuthenticationError> {
-        unknown()
+        no_users_error()
     }
 
     fn session(&self, _secret: &str) -> Result<Session, AuthenticationError> {
-        unknown()
+        no_users_error()
     }
 
     fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError> {
@@ -60,14 +60,14 @@ impl Gatekeeper for LocalOnlyGatekeeper {
     }
 
     fn login(&self, _login: Login) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
-        Box::pin(async { unknown() })
+        Box::pin(async { no_users_error() })
     }
 
     fn rotate<'a>(
         &'a self,
         _secret: &'a str,
     ) -> BoxFuture<'a, Result<NewSession, AuthenticationError>> {
-        Box::pin(async { unknown() })
+        Box::pin(async { no_users_error() })
     }
 
     fn sessions(&self, _user: Option<&str>) -> Vec<SessionView> {
@@ -85,6 +85,6 @@ impl Gatekeeper for LocalOnlyGatekeeper {
         &self,
         _change: PasswordChange,
     ) -> BoxFuture<'_, Result<(), AuthenticationError>> {
-        Box::pin(async { unknown() })
+        Box::pin(async { no_users_error() })
     }
 }

@@ -111,7 +111,7 @@ impl Guard {
         let auth_services = Arc::clone(&services);
         let authentication =
             middleware::from_fn_with_state((self, auth_services), authenticate::authenticate);
-        let authorization = middleware::from_fn_with_state(services, authorize::permit);
+        let authorization = middleware::from_fn_with_state(services, authorize::authorize_request);
         let auditing = middleware::from_fn_with_state(audit, audit::record);
         router
             .route_layer(authorization)

@@ -23,7 +23,7 @@ use umbel_services::{
 
 use super::{
     AuthContext, AuthMode, Guard,
-    authenticate::{by_certificate, token},
+    authenticate::{authenticate_certificate, token},
 };
 use crate::{problem::Problem, server::Peer};
 
@@ -109,17 +109,17 @@ impl Credential {
             return body;
         }
 
-        let periodic = self.clone();
-        let last = self.clone();
+        let periodic_credential = self.clone();
+        let final_credential = self.clone();
         let error_slot = Arc::clone(&auth_error);
         let revocation = async move {
-            let error = periodic.withdrawn().await;
+            let error = periodic_credential.wait_until_revoked().await;
             error_slot.get_or_init(|| error);
         };
 
         let end = async move {
             if auth_error.get().is_none()
-                && let Err(error) = last.check().await
+                && let Err(error) = final_credential.check().await
             {
                 auth_error.get_or_init(|| error);
             }
@@ -132,7 +132,7 @@ impl Credential {
         Body::from_stream(chunks.chain(end))
     }
 
-    async fn withdrawn(&self) -> AuthenticationError {
+    async fn wait_until_revoked(&self) -> AuthenticationError {
         let mut changes = self.gatekeeper.changes();
         loop {
             if let Ok(Err(_closed)) = timeout(CHECK_INTERVAL, changes.changed()).await {
@@ -151,7 +151,7 @@ impl Credential {
             PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()),
             PresentedCredential::Session(principal) => self.gatekeeper.revalidate(principal),
             PresentedCredential::Certificate(devices, peer) => {
-                let auth = by_certificate(devices.as_ref(), peer).await;
+                let auth = authenticate_certificate(devices.as_ref(), peer).await;
                 auth.error.map_or(Ok(auth.principal), Err)
             },
         }

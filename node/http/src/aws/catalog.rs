@@ -114,7 +114,7 @@ impl AwsResourceType {
         let resource = self.find(call, &name);
         resource
             .map(|resource| (name, resource))
-            .ok_or_else(|| self.unknown(text))
+            .ok_or_else(|| self.not_found_error(text))
     }
 
     /// Like [`Self::require`], but reports a resource outside the scope as not found.
@@ -126,10 +126,10 @@ impl AwsResourceType {
     ) -> Result<Named, AwsError> {
         let name = parse_name(text)?;
         let resource = queries::find_unredacted(&call.services, scope, self.kind, &name).await?;
-        Ok((name, resource.ok_or_else(|| self.unknown(text))?))
+        Ok((name, resource.ok_or_else(|| self.not_found_error(text))?))
     }
 
-    pub(super) fn unknown(self, name: &str) -> AwsError {
+    pub(super) fn not_found_error(self, name: &str) -> AwsError {
         AwsError::not_found(format!("{} {name} cannot be found.", self.title))
     }
 
@@ -218,10 +218,10 @@ impl AwsResourceType {
             name: name.clone(),
             verb,
             conditions: Conditions {
-                matches: expected.map(|revision| RevisionMatch::OneOf(vec![revision])),
-                differs: None,
+                if_match: expected.map(|revision| RevisionMatch::OneOf(vec![revision])),
+                if_none_match: None,
             },
-            by: call.principal.name.as_ref().to_owned(),
+            caller: call.principal.name.as_ref().to_owned(),
         }
     }
 
@@ -259,7 +259,7 @@ impl AwsResourceType {
         let message = error.to_string();
         match error {
             Refused::Rejected(rejection) => match rejection {
-                ChangeError::NotFound(_, name) => self.unknown(name.as_str()),
+                ChangeError::NotFound(_, name) => self.not_found_error(name.as_str()),
                 ChangeError::Exists(_, name) => self.exists(call, &name),
                 ChangeError::Condition { .. } => {
                     let message = "The expected version does not match";

@@ -50,14 +50,14 @@ pub(super) fn routes() -> Vec<Route> {
 /// Lists the calls that a policy can allow.
 pub(super) fn policy_routes() -> Vec<Route> {
     let jobs = routes! {
-        ANY JOBS_PATH => jobs_data::by_policy, InHandler, ("job", "change");
-        ANY JOB_PATH => jobs_data::by_policy, InHandler, ("job", "change");
+        ANY JOBS_PATH => jobs_data::handle_policy_request, InHandler, ("job", "change");
+        ANY JOB_PATH => jobs_data::handle_policy_request, InHandler, ("job", "change");
     };
     routes().into_iter().chain(jobs).collect()
 }
 
 /// Serves the requests that a policy authorizes, and passes the others on.
-pub(super) async fn divert(
+pub(super) async fn route_policy_callers(
     State((services, table)): State<(Arc<Services>, Arc<[Route]>)>,
     path: MatchedPath,
     request: Request,

@@ -121,7 +121,7 @@ impl Parameters {
     }
 }
 
-pub(super) fn thing(text: &str) -> Result<DeviceId, AwsError> {
+pub(super) fn parse_thing_name(text: &str) -> Result<DeviceId, AwsError> {
     DeviceId::parse(text).map_err(|error| AwsError::invalid(error.to_string()))
 }
 
@@ -150,7 +150,7 @@ pub(super) fn properties(
         check_topic(topic)?;
     }
     let correlation_data = header(headers, CORRELATION_DATA)?
-        .map(|value| decode(CORRELATION_DATA, value).map(Into::into))
+        .map(|value| decode_base64(CORRELATION_DATA, value).map(Into::into))
         .transpose()?;
     let user_pairs = header(headers, USER_PROPERTIES)?
         .map(user_properties)
@@ -196,7 +196,7 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Aws
         .map_err(|_opaque| AwsError::invalid(format!("{name} cannot be read")))
 }
 
-fn decode(name: &str, value: &str) -> Result<Vec<u8>, AwsError> {
+fn decode_base64(name: &str, value: &str) -> Result<Vec<u8>, AwsError> {
     STANDARD
         .decode(value)
         .map_err(|_malformed| AwsError::invalid(format!("{name} must be base64")))
@@ -212,7 +212,7 @@ fn user_properties(value: &str) -> Result<Vec<(String, String)>, AwsError> {
     let parse =
         |bytes: &[u8]| json::parse(bytes, &JsonLimits::default()).map_err(|_error| malformed());
 
-    let mut value = parse(&decode(USER_PROPERTIES, value)?)?;
+    let mut value = parse(&decode_base64(USER_PROPERTIES, value)?)?;
     if let Value::String(inner) = &value {
         value = parse(inner.as_bytes())?;
     }

@@ -59,14 +59,16 @@ pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Li
         None => routes::router(data::policy_routes(), &mut policies),
     };
     let store = Arc::clone(&services.cluster.0.artifacts);
-    let divert =
-        middleware::from_fn_with_state((services, data::policy_routes().into()), data::divert);
+    let divert = middleware::from_fn_with_state(
+        (services, data::policy_routes().into()),
+        data::route_policy_callers,
+    );
     let router = router
         .route_layer(divert)
         .route(downloads::PATH, get(downloads::serve));
 
     let router = layers::with_middleware(router, policies, ListenerRole::Aws, limits);
-    downloads::with_verification(router, store, limits).layer(middleware::from_fn(allow_browsers))
+    downloads::with_verification(router, store, limits).layer(middleware::from_fn(apply_cors))
 }
 
 /// Returns the error for a signed request with an unknown path. `ResourceNotFoundException` would
@@ -80,7 +82,7 @@ pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
 }
 
 /// Lets pages of any origin send signed requests (CORS). With the origin `*`, browsers send no cookie and no certificate.
-async fn allow_browsers(request: Request, next: Next) -> Response {
+async fn apply_cors(request: Request, next: Next) -> Response {
     if !request.headers().contains_key(header::ORIGIN) {
         return next.run(request).await;
     }

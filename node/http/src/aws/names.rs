@@ -3,7 +3,7 @@
 use super::error::AwsError;
 
 /// Returns a resource's name, given either the name or the ARN.
-pub(super) fn name_of(
+pub(super) fn resolve_resource_name(
     kind: &str,
     name: Option<&str>,
     arn: Option<&str>,

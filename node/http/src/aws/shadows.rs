@@ -41,7 +41,7 @@ pub(super) async fn get(
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let shadow = parameters.shadow()?;
     call_shadow(&plane, &thing, shadow, Verb::Get, Bytes::new()).await
 }
@@ -52,7 +52,7 @@ pub(super) async fn update(
     parameters: Parameters,
     payload: Bytes,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let shadow = parameters.shadow()?;
     call_shadow(&plane, &thing, shadow, Verb::Update, payload).await
 }
@@ -62,7 +62,7 @@ pub(super) async fn delete(
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let shadow = parameters.shadow()?;
     call_shadow(&plane, &thing, shadow, Verb::Delete, Bytes::new()).await
 }
@@ -72,7 +72,7 @@ pub(super) async fn list_named(
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let operation = plane.authorize(ListNamedShadows(thing)).await?;
 
     let limit = parameters.number("pageSize", PAGE_DEFAULT, PAGE)?;

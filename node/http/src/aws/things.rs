@@ -119,7 +119,7 @@ async fn create(
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let thing_fields: ThingRequest = parse_body(&body)?;
     thing_fields.check()?;
     let empty = Attributes::default();
@@ -129,7 +129,7 @@ async fn create(
     let existing = call
         .services
         .devices
-        .find_for_create(&scope, &thing, || unknown(&thing))
+        .find_for_create(&scope, &thing, || thing_not_found(&thing))
         .await?;
     // The call does not change the groups of an existing thing.
     let next = Attributes {
@@ -162,7 +162,7 @@ async fn create(
             }
             (device, Change::Nothing)
         },
-        Err(error) => return Err(refused(error, &thing)),
+        Err(error) => return Err(map_edit_error(error, &thing)),
     };
 
     let response = json_response(json!({
@@ -179,7 +179,7 @@ async fn describe(
     Extension(scope): Extension<Scope>,
     Segment(thing): Segment,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let device = find_thing(&call, &scope, &thing).await?;
     let details = json!({ "defaultClientId": thing.as_str(), "thingId": thing_id(&device) });
     Ok(json_response(merge_objects(
@@ -195,7 +195,7 @@ async fn update(
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let request: ThingRequest = parse_body(&body)?;
     request.check()?;
     edit(&call, &scope, &thing, |device| {
@@ -240,7 +240,7 @@ pub(super) async fn edit(
                 return Ok(respond(change));
             },
             Err(EditError::PreconditionFailed { .. }) => {},
-            Err(error) => return Err(refused(error, thing)),
+            Err(error) => return Err(map_edit_error(error, thing)),
         }
     }
 
@@ -265,7 +265,7 @@ async fn delete(
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let expected = expected_version(&parameters)?;
     let respond = |change| Ok((Extension(change), json_response(json!({}))).into_response());
     let device = call.services.devices.find(&scope, &thing).await?;
@@ -275,7 +275,7 @@ async fn delete(
     check_version(expected, device.record.thing_version())?;
     let revision = expected.map(|_| device.record.revision);
 
-    if principals::has_attached(&call, &thing).await? {
+    if principals::has_attached_certificates(&call, &thing).await? {
         let message =
             format!("Cannot delete {thing}: a certificate is attached to it. Detach it first");
         return Err(AwsError::invalid(message));
@@ -284,7 +284,7 @@ async fn delete(
     match call.services.devices.delete(&thing, revision).await {
         Ok(()) => respond(Change::deleted(&audit_fields(&device.record.attributes))),
         Err(EditError::NotFound) => respond(Change::Nothing),
-        Err(error) => Err(refused(error, &thing)),
+        Err(error) => Err(map_edit_error(error, &thing)),
     }
 }
 
@@ -355,7 +355,7 @@ impl<'a> AttributeFilter<'a> {
     }
 
     fn matches(&self, device: &DeviceView) -> bool {
-        let value = device.record.attributes.free.get(self.name);
+        let value = device.record.attributes.free_form.get(self.name);
         value.is_some_and(|value| {
             value == self.value || (self.is_prefix && value.starts_with(self.value))
         })
@@ -391,10 +391,10 @@ pub(super) async fn find_thing(
     thing: &DeviceId,
 ) -> Result<DeviceView, AwsError> {
     let device = call.services.devices.find(scope, thing).await?;
-    device.ok_or_else(|| unknown(thing))
+    device.ok_or_else(|| thing_not_found(thing))
 }
 
-pub(super) fn unknown(thing: &DeviceId) -> AwsError {
+pub(super) fn thing_not_found(thing: &DeviceId) -> AwsError {
     AwsError::not_found(format!("Thing {thing} cannot be found."))
 }
 
@@ -412,10 +412,10 @@ fn check_version(expected: Option<u64>, version: u64) -> Result<(), AwsError> {
     Err(AwsError::new(Exception::VersionConflict, message))
 }
 
-fn refused(error: EditError, thing: &DeviceId) -> AwsError {
+fn map_edit_error(error: EditError, thing: &DeviceId) -> AwsError {
     match error {
         EditError::Refused(cause) => cause.into(),
-        EditError::NotFound => unknown(thing),
+        EditError::NotFound => thing_not_found(thing),
         EditError::Exists | EditError::PreconditionFailed { .. } => {
             AwsError::new(Exception::VersionConflict, error.to_string())
         },

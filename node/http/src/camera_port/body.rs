@@ -54,7 +54,7 @@ pub(super) fn chunks(body: &mut Body) -> impl Stream<Item = Result<Bytes, Proble
 pub(super) struct FormOverhead(AtomicUsize);
 
 impl FormOverhead {
-    pub(super) fn bound(
+    pub(super) fn limit_stream(
         &self,
         chunks: impl Stream<Item = Result<Bytes, Problem>> + Send,
     ) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {

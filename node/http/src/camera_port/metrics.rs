@@ -17,7 +17,7 @@ pub fn describe() {
     }
 }
 
-pub(super) fn count(failure: Option<&Problem>) {
+pub(super) fn count_upload(failure: Option<&Problem>) {
     let outcome = match failure {
         None => "stored",
         Some(problem) if problem.kind.status().is_client_error() => "refused",

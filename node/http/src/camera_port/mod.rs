@@ -77,7 +77,7 @@ async fn handle_request(
 ) -> Response {
     let method = request.method().clone();
     let (parts, body) = request.into_parts();
-    let caller = requester::of_connection(&parts, true);
+    let caller = requester::identify_by_connection(&parts, true);
     let run = async {
         match listener.shares.wait(&caller).await {
             Ok(_share) if !method.is_safe() && listener.shedder.rejects(Load::Uploads) => {
@@ -123,6 +123,6 @@ impl CameraListener {
         let host_header =
             host_header.filter(|host| !host.contains('@') && host.parse::<Authority>().is_ok());
         let address = self.cameras.settings.address.as_deref().or(host_header);
-        address.ok_or_else(|| Problem::header("Host"))
+        address.ok_or_else(|| Problem::malformed_header("Host"))
     }
 }

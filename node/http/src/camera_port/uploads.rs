@@ -161,7 +161,7 @@ async fn put_once(
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<(), Problem> {
-    let (ticket, source, name) = redeem(listener, path).await?;
+    let (ticket, source, name) = verify_upload_path(listener, path).await?;
     let forbidden = |detail| Problem::new(Kind::Forbidden).with_detail(detail);
 
     let key = format!("upload/{ticket}");
@@ -192,7 +192,7 @@ async fn put_once(
     listener.cameras.store(&info, file).await?;
 
     let result = used_tickets
-        .swap(&key, None, String::new(), ticket.expires_at())
+        .compare_and_swap(&key, None, String::new(), ticket.expires_at())
         .await;
     if let Err(error) = result {
         // The file is stored, and a repeat would only be a duplicate.
@@ -202,7 +202,7 @@ async fn put_once(
 }
 
 /// Verifies the signature and expiry of a path. Returns the ticket, the camera and the file name.
-async fn redeem<'a>(
+async fn verify_upload_path<'a>(
     listener: &CameraListener,
     path: &'a str,
 ) -> Result<(Ticket, &'a str, &'a str), Problem> {
@@ -254,7 +254,8 @@ async fn store_form(
         .per_field(TEXT_BYTES_MAX as u64)
         .for_field("file", u64::MAX);
     let constraints = Constraints::new().size_limit(sizes);
-    let mut form = Multipart::with_constraints(overhead.bound(chunks(body)), boundary, constraints);
+    let mut form =
+        Multipart::with_constraints(overhead.limit_stream(chunks(body)), boundary, constraints);
 
     while let Some(field) = form.next_field().await.map_err(broken)? {
         match field.name().unwrap_or_default().to_owned().as_str() {
@@ -316,7 +317,7 @@ async fn finish_upload<T>(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<T, Problem> {
-    metrics::count(outcome.as_ref().err());
+    metrics::count_upload(outcome.as_ref().err());
     if let Err(problem) = &outcome {
         let camera = camera.map(umbel_core::json::truncate_for_display);
         let reason = problem.detail.as_deref();

@@ -18,7 +18,7 @@ use flate2::{
 /// Made by `node/console/scripts/renew` and checked in: building Umbel needs no Node.js.
 static ARCHIVE: &[u8] = include_bytes!("../../../console/console.tar");
 static MEMBERS: LazyLock<BTreeMap<String, &'static [u8]>> =
-    LazyLock::new(|| members().expect("a test reads the archive"));
+    LazyLock::new(|| archive_files().expect("a test reads the archive"));
 
 /// Environment variable with a directory that a debug build serves instead of the archive, to avoid
 /// recompiling.
@@ -47,7 +47,7 @@ pub(super) fn find(name: &str) -> Option<File> {
     Some(File { gzip })
 }
 
-fn members() -> io::Result<BTreeMap<String, &'static [u8]>> {
+fn archive_files() -> io::Result<BTreeMap<String, &'static [u8]>> {
     let mut archive = tar::Archive::new(ARCHIVE);
     let mut files = BTreeMap::new();
 

@@ -26,7 +26,7 @@ struct Entry {
     caller: Arc<str>,
     /// The caller may keep all connections of the listener.
     is_trusted: bool,
-    since: Instant,
+    opened_at: Instant,
     /// When the last response began. `None` before that, and while a handler runs or streams.
     idle_since: Option<Instant>,
     signals: Arc<Signals>,
@@ -60,7 +60,7 @@ impl ConnectionTable {
         let entry = Entry {
             caller: address.into(),
             is_trusted: false,
-            since: Instant::now(),
+            opened_at: Instant::now(),
             has_request: false,
             idle_since: None,
             signals: Arc::clone(&signals),
@@ -78,16 +78,16 @@ impl ConnectionTable {
     /// Closes the oldest connection of a caller that has more than `quota`. Returns whether there was one. If that connection
     /// is too young, this waits: new connections then queue in the kernel instead of being refused.
     pub(super) async fn evict(&self, quota: usize) -> bool {
-        let Some((number, since)) = self.oldest_above(quota) else {
+        let Some((number, opened_at)) = self.oldest_over_quota(quota) else {
             return false;
         };
-        if since.elapsed() < AGE_MIN {
-            sleep_until(since + AGE_MIN).await;
+        if opened_at.elapsed() < AGE_MIN {
+            sleep_until(opened_at + AGE_MIN).await;
         }
 
         // It may have closed meanwhile, or turned out to belong to another caller.
         let victim = self
-            .oldest_above(quota)
+            .oldest_over_quota(quota)
             .filter(|(oldest, _)| *oldest == number);
         if let Some(entry) = victim.and_then(|_| self.0.lock().remove(&number)) {
             entry.signals.evicted.notify_one();
@@ -98,11 +98,11 @@ impl ConnectionTable {
     /// Ends keep-alive on the connection that has been idle the longest. Returns whether there was one. Waits like
     /// [`Self::evict`], because a client that has just got a response is likely to send its next request.
     pub(super) async fn retire_idle(&self) -> bool {
-        let Some((since, number)) = self.longest_idle() else {
+        let Some((idle_since, number)) = self.longest_idle() else {
             return false;
         };
-        if since.elapsed() < AGE_MIN {
-            sleep_until(since + AGE_MIN).await;
+        if idle_since.elapsed() < AGE_MIN {
+            sleep_until(idle_since + AGE_MIN).await;
         }
         if let Some(entry) = self.0.lock().get_mut(&number) {
             entry.idle_since = None;
@@ -115,7 +115,7 @@ impl ConnectionTable {
     pub(super) fn evict_stalled(&self) -> bool {
         let now = Instant::now();
         let is_stalled = |_: &u64, entry: &mut Entry| {
-            !entry.has_request && now - entry.since >= FIRST_REQUEST_WITHIN
+            !entry.has_request && now - entry.opened_at >= FIRST_REQUEST_WITHIN
         };
         let stalled = self.0.lock().extract_if(.., is_stalled).next();
         stalled
@@ -131,7 +131,7 @@ impl ConnectionTable {
             .min()
     }
 
-    fn oldest_above(&self, quota: usize) -> Option<(u64, Instant)> {
+    fn oldest_over_quota(&self, quota: usize) -> Option<(u64, Instant)> {
         let entries = self.0.lock();
         let mut counts = HashMap::<&str, usize>::new();
         for entry in entries.values() {
@@ -141,7 +141,7 @@ impl ConnectionTable {
         let oldest = entries
             .iter()
             .find(|(_, entry)| !entry.is_trusted && is_over_quota(entry));
-        oldest.map(|(number, entry)| (*number, entry.since))
+        oldest.map(|(number, entry)| (*number, entry.opened_at))
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) struct TlsHandshakes {
     role: ListenerRole,
     limits: Limits,
     limiter: HandshakeLimiter,
-    borrowed: Arc<Semaphore>,
+    descriptor_permits: Arc<Semaphore>,
     /// Returns connections to the accept loop when their first request arrives.
     ready: mpsc::Sender<SharedConnection>,
 }
@@ -41,7 +41,7 @@ impl TlsHandshakes {
             role,
             limits: limits.clone(),
             limiter: HandshakeLimiter::new(HANDSHAKES_MAX),
-            borrowed: Arc::new(Semaphore::new(limits.borrowed_descriptors_max)),
+            descriptor_permits: Arc::new(Semaphore::new(limits.borrowed_descriptors_max)),
             ready,
         })
     }
@@ -106,7 +106,9 @@ impl TlsHandshakes {
             return None;
         }
         Some([
-            Arc::clone(&self.borrowed).try_acquire_owned().ok()?,
+            Arc::clone(&self.descriptor_permits)
+                .try_acquire_owned()
+                .ok()?,
             Arc::clone(spare).try_acquire_owned().ok()?,
         ])
     }

@@ -67,7 +67,7 @@ struct MiddlewareState {
     /// For the memory of large and streamed bodies while they arrive.
     uploads: Pool,
     seed: RandomState,
-    count: AtomicU64,
+    request_count: AtomicU64,
 }
 
 /// Wraps a router in the common middleware.
@@ -77,13 +77,13 @@ pub(crate) fn with_middleware(
     role: ListenerRole,
     limits: &Limits,
 ) -> Router {
-    let pool = |exhausted| {
+    let pool = |exhausted_message| {
         Pool::new(
             Shares::new(Quota::Requests, limits.quotas.requests)
                 .with_trusted(&limits.trusted_callers, limits.requests_max),
             limits.requests_max,
             limits.quotas.reserved_requests,
-            exhausted,
+            exhausted_message,
         )
     };
 
@@ -94,7 +94,7 @@ pub(crate) fn with_middleware(
         slots: Arc::new(pool("too many requests at once")),
         uploads: pool("too many uploads at once"),
         seed: RandomState::new(),
-        count: AtomicU64::new(0),
+        request_count: AtomicU64::new(0),
     });
 
     router
@@ -103,7 +103,7 @@ pub(crate) fn with_middleware(
                 return page;
             }
             match unknown_operation(&request).filter(|_| role == ListenerRole::Aws) {
-                Some(unknown) => unknown.into_response(),
+                Some(error) => error.into_response(),
                 None => Problem::new(Kind::NotFound)
                     .with_detail("there is no such path")
                     .into_response(),
@@ -174,7 +174,7 @@ impl MiddlewareState {
         }
 
         // The ID only needs to be unique. The keyed hash avoids collisions between nodes.
-        let count = self.count.fetch_add(1, Ordering::Relaxed);
+        let count = self.request_count.fetch_add(1, Ordering::Relaxed);
         Arc::from(format!("{:016x}", self.seed.hash_one(count)))
     }
 
@@ -192,7 +192,7 @@ impl MiddlewareState {
 
         let is_tls = matches!(self.role, ListenerRole::SecureApi | ListenerRole::Aws);
         let caller = parts.extensions.remove::<Requester>();
-        let caller = caller.unwrap_or_else(|| requester::of_connection(&parts, is_tls));
+        let caller = caller.unwrap_or_else(|| requester::identify_by_connection(&parts, is_tls));
         let share = self.acquire_share(&mut parts, &caller).await?;
         let take_slot = |pool: &Pool| {
             let slot = pool
@@ -201,7 +201,7 @@ impl MiddlewareState {
             slot.inspect_err(|_| self.limits.shedder.record(Cause::HttpLimit, 1))
         };
 
-        let load = overload::load_of(&parts, &caller, self.role).filter(|_| !is_probe);
+        let load = overload::classify_load(&parts, &caller, self.role).filter(|_| !is_probe);
         if load.is_some_and(|load| self.limits.shedder.rejects(load)) {
             return Err(overload::reject(&parts, body).await);
         }
@@ -209,7 +209,7 @@ impl MiddlewareState {
         if policy.is_some_and(|policy| policy.streamed_body) {
             let _slot = take_slot(&self.uploads)?;
             return self
-                .stream(Request::from_parts(parts, body), next, id)
+                .run_streamed(Request::from_parts(parts, body), next, id)
                 .await;
         }
 
@@ -225,7 +225,12 @@ impl MiddlewareState {
     }
 
     /// Runs a handler that streams the request body.
-    async fn stream(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
+    async fn run_streamed(
+        &self,
+        request: Request,
+        next: Next,
+        id: &str,
+    ) -> Result<Response, Problem> {
         // A client that waits for `100 Continue` may not have sent the body.
         let expects_continue = request.headers().contains_key(header::EXPECT);
         let (parts, body) = request.into_parts();

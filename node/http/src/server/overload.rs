@@ -23,7 +23,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The kind of load that a request is. `None` for what keeps devices online, and for what operators
 /// need to end the overload.
-pub(super) fn load_of(request: &Parts, caller: &Requester, role: ListenerRole) -> Option<Load> {
+pub(super) fn classify_load(
+    request: &Parts,
+    caller: &Requester,
+    role: ListenerRole,
+) -> Option<Load> {
     if let Some(policy) = request.extensions.get::<RoutePolicy>() {
         if policy.streamed_body {
             return Some(Load::Uploads);

@@ -8,7 +8,7 @@ use super::{ClientAddress, Peer};
 const LOGIN: &str = "/api/v1/login";
 
 /// A caller without a valid token or session: its client certificate if it has one, and otherwise its address.
-pub(crate) fn of_connection(request: &Parts, is_tls: bool) -> Requester {
+pub(crate) fn identify_by_connection(request: &Parts, is_tls: bool) -> Requester {
     let peer = request.extensions.get::<Peer>();
     if let Some(leaf) = peer.and_then(|peer| peer.certificates.first()) {
         let hash = ring::digest::digest(&ring::digest::SHA256, leaf);

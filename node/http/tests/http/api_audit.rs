@@ -280,22 +280,22 @@ async fn repeated_denials_are_aggregated() {
 /// Entries a second apart, the latest now.
 async fn fill(api: &Api, count: u64) {
     let entry = |number: u64| Entry {
-        stamp: AuditId {
+        id: AuditId {
             at: umbel_core::time::Timestamp::from_millis(
                 NOW.millis() - (count - 1 - number) * 1000,
             ),
             origin: 1,
             number,
         },
-        by: if number.is_multiple_of(2) {
+        caller: if number.is_multiple_of(2) {
             "anna"
         } else {
             "ben"
         }
         .to_owned(),
-        proof: AuditCredential::Token("deploy".to_owned()),
+        credential: AuditCredential::Token("deploy".to_owned()),
         address: None,
-        request: format!("r{number}"),
+        request_id: format!("r{number}"),
         verb: "change".to_owned(),
         kind: "site".to_owned(),
         name: Some("hq".to_owned()),

@@ -311,7 +311,10 @@ async fn nodes_read_attachments_after_the_forced_deletion_of_a_policy() {
     for (policy, status) in [("lamps", 204), (NOTHING, 409)] {
         let path = format!("/api/v1/policies/{policy}?force=true");
         assert_eq!(api.send("DELETE", &path, &[], "").await.status, status);
-        assert!(catalog.read(umbel_core::catalog::may_attach), "{policy}");
+        assert!(
+            catalog.read(umbel_core::catalog::may_attach_policies),
+            "{policy}"
+        );
     }
 
     let placeholder = format!("/api/v1/policies/{NOTHING}");
@@ -344,7 +347,7 @@ async fn a_group_stays_while_a_member_has_no_other_policy() {
         name: Name::parse("room").unwrap(),
         verb: Verb::Delete,
         conditions: Conditions::default(),
-        by: "test".to_owned(),
+        caller: "test".to_owned(),
     };
     let refused = change_catalog(&api.node.services, deletion.clone()).await;
     assert!(refused.unwrap_err().to_string().contains("device lamp"));
@@ -388,7 +391,7 @@ async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
         device: device("lamp"),
         source: CertificateSource::New {
             request: SigningRequest::from_certificate(&old.der).unwrap(),
-            authority: None,
+            ca: None,
             validity: None,
         },
         attributes: EnrollmentAttributes::default(),
@@ -404,7 +407,11 @@ async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
         api.get(&one(&id)).await.json()["policies"],
         json!([NOTHING])
     );
-    assert!(services.catalog.read(umbel_core::catalog::may_attach));
+    assert!(
+        services
+            .catalog
+            .read(umbel_core::catalog::may_attach_policies)
+    );
 }
 
 #[tokio::test]

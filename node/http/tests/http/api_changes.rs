@@ -66,7 +66,7 @@ async fn a_rule_runs_once_from_the_log_and_is_the_author_of_its_update() {
         "actions": [{"type": "republish", "topic": "$$aws/things/lamp/shadow/name/copy/update"}],
     });
     api.put_spec("rules/copy", rule).await;
-    drop(rules::follow(services, watch::Sender::new(0)));
+    drop(rules::spawn_reload(services, watch::Sender::new(0)));
     changes::attach_consumers(services, Freshness::standalone());
 
     api.node.update_shadow("lamp").await;
@@ -147,7 +147,7 @@ async fn a_rule_gets_a_registry_event_once_and_counts_the_rejection_by_a_schema(
     // An update loads the contracts.
     api.send("PATCH", SHADOW, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
-    drop(rules::follow(services, watch::Sender::new(0)));
+    drop(rules::spawn_reload(services, watch::Sender::new(0)));
     changes::attach_consumers(services, Freshness::standalone());
 
     api.send("PUT", "/api/v1/devices/lamp", &[JSON], r#"{"type":"lamp"}"#)

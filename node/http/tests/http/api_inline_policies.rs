@@ -100,7 +100,7 @@ async fn an_imported_device_cannot_be_claimed_and_renews_with_its_inline_policy(
         device: device("lamp"),
         source: CertificateSource::New {
             request: SigningRequest::from_certificate(&old).unwrap(),
-            authority: None,
+            ca: None,
             validity: None,
         },
         attributes: EnrollmentAttributes::default(),

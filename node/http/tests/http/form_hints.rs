@@ -35,7 +35,7 @@ fn validation_error(kind: Kind, spec: &Value) -> Option<InvalidField> {
         name: Name::parse("test").expect("a name"),
         verb: Verb::Create(spec.to_string()),
         conditions: Conditions::default(),
-        by: "test".to_owned(),
+        caller: "test".to_owned(),
     };
     match decide(&Catalog::default(), &change, 1, NOW) {
         Ok(_) => None,

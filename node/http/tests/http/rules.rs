@@ -38,7 +38,10 @@ async fn put_rule(api: &Api, name: &str, sql: &str, topics: &[&str]) {
         json!({"sql": sql, "actions": actions}),
     )
     .await;
-    drop(rules::follow(&api.node.services, watch::Sender::new(0)));
+    drop(rules::spawn_reload(
+        &api.node.services,
+        watch::Sender::new(0),
+    ));
 }
 
 fn client(id: &str) -> ClientId {

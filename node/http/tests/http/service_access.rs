@@ -32,7 +32,7 @@ use crate::{
 pub fn admin() -> Principal {
     Principal {
         permissions: Arc::new(Permissions::all()),
-        ..Principal::claimed("test")
+        ..Principal::with_unverified_name("test")
     }
 }
 
@@ -60,7 +60,7 @@ async fn a_scoped_caller_gets_no_access_to_another_device() {
     for (name, error) in [("door", None), ("lamp", Some(Kind::NotFound))] {
         let listing = plane.authorize(ListNamedShadows(device(name))).await;
         assert_eq!(error_kind(listing), error);
-        let target = ExecutionTarget::thing(services, &scope, &device(name)).await;
+        let target = ExecutionTarget::for_thing(services, &scope, &device(name)).await;
         assert_eq!(target.unwrap().is_some(), error.is_none());
     }
 }

@@ -38,10 +38,10 @@ impl Client {
                 .send(Method::Get, "", &query, Bytes::new(), TIMEOUT)
                 .await?;
 
-            for key in elements(&page, "Key") {
+            for key in xml_elements(&page, "Key") {
                 keys.extend(key.strip_prefix(&self.bucket.prefix).map(str::to_owned));
             }
-            token = elements(&page, "NextContinuationToken").pop();
+            token = xml_elements(&page, "NextContinuationToken").pop();
             if token.as_ref().is_none_or(String::is_empty) {
                 return Ok(keys);
             }
@@ -63,7 +63,7 @@ impl Client {
             )
             .await?;
 
-        let id = elements(&response, "UploadId").pop();
+        let id = xml_elements(&response, "UploadId").pop();
         Ok(MultipartUpload {
             client: self,
             key,
@@ -205,7 +205,7 @@ impl MultipartUpload<'_> {
 }
 
 /// Returns the text of each XML element with this name.
-fn elements(response: &WebResponse, name: &str) -> Vec<String> {
+fn xml_elements(response: &WebResponse, name: &str) -> Vec<String> {
     String::from_utf8_lossy(&response.body)
         .split(&format!("<{name}>"))
         .skip(1)

@@ -60,11 +60,13 @@ pub struct ConnectionView {
     pub listener: String,
     pub principal: String,
     /// Connect time.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub connected_at: Timestamp,
     /// The address that the client connected to. Sent between nodes separately, because the first
     /// release lacks this field.
     #[serde(skip)]
-    pub target: Option<SocketAddr>,
+    #[serde(rename = "target")]
+    pub server_address: Option<SocketAddr>,
     /// Set only on the client's gateway. Other nodes read the client's record.
     #[serde(skip)]
     pub kind: Option<Kind>,
@@ -335,8 +337,8 @@ impl Broker {
             address: connection.address,
             listener: connection.listener.to_string(),
             principal: connection.principal.to_string(),
-            since: connection.since,
-            target: connection.target,
+            connected_at: connection.connected_at,
+            server_address: connection.server_address,
             kind: Some(connection.kind),
         });
 
@@ -363,7 +365,7 @@ impl RuleResult {
         if !settled.has_retry() {
             return settled;
         }
-        Settled::or_retry(settled.outcome, move |context| {
+        Settled::with_retry(settled.outcome, move |context| {
             let pending = settled.retry(RetryContext {
                 common: context.common,
                 message: &self.message,

@@ -57,7 +57,7 @@ impl Common {
         peers: Arc<dyn Peers>,
     ) -> Self {
         Self {
-            queue_limits: config.bounds(),
+            queue_limits: config.queue_limits(),
             summaries: Summaries::new(ledger.shards()),
             receipts: Receipts::new(ledger.shards()),
             downgraded: DowngradedPushes::new(ledger.shards()),
@@ -79,7 +79,7 @@ impl Common {
     }
 
     /// See [`Broker::attach`](super::Broker::attach).
-    pub(super) fn attach(&self, fleet: Arc<dyn FleetPort>) {
+    pub(super) fn attach_fleet(&self, fleet: Arc<dyn FleetPort>) {
         if self.fleet.set(fleet).is_err() {
             tracing::warn!("a fleet is attached already");
         }

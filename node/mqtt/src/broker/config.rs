@@ -100,7 +100,7 @@ impl Default for Config {
 
 impl Config {
     /// Returns the per-client queue limits.
-    pub(crate) const fn bounds(&self) -> QueueLimits {
+    pub(crate) const fn queue_limits(&self) -> QueueLimits {
         QueueLimits {
             window_messages: self.queue_messages_max,
             window_bytes: self.queue_bytes_max,

@@ -46,14 +46,14 @@ struct ShardPushes {
 pub(crate) struct PushTimes {
     generation: u64,
     latest: Timestamp,
-    in_earlier_generations: Timestamp,
+    latest_before_generation: Timestamp,
 }
 
 impl PushTimes {
     pub(crate) const NONE: Self = Self {
         generation: 0,
         latest: Timestamp::from_millis(0),
-        in_earlier_generations: Timestamp::from_millis(0),
+        latest_before_generation: Timestamp::from_millis(0),
     };
 }
 
@@ -103,7 +103,7 @@ impl Common {
 
         if times.generation != generation {
             times.generation = generation;
-            times.in_earlier_generations = times.latest;
+            times.latest_before_generation = times.latest;
         }
         let mut recent = recent.lock();
         if recent
@@ -115,7 +115,7 @@ impl Common {
         }
         // The fingerprint may be evicted, and QoS 0 allows a loss but no duplicate. A time in the future
         // comes from a clock that was set back since.
-        let horizon = times.in_earlier_generations.min(recent.evicted_until);
+        let horizon = times.latest_before_generation.min(recent.evicted_until);
         if horizon.millis() > 0
             && message.received_at <= horizon
             && horizon <= self.now() + CLOCK_SKEW_TOLERANCE

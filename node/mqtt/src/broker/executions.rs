@@ -108,7 +108,7 @@ impl Connections {
             };
 
             respond(&connections, result);
-            Settled::or_retry(outcome, move |context| {
+            Settled::with_retry(outcome, move |context| {
                 connections
                     .handle_execution_message(context.message)
                     .unwrap_or(Pending::Ready(outcome))

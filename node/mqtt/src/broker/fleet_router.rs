@@ -29,7 +29,7 @@ impl FleetPort for FleetRouter {
         let router = self.clone();
         Box::pin(async move {
             let opened = router
-                .open(&client, connect)
+                .open_session(&client, connect)
                 .await
                 .map_err(FleetError::from)?
                 .map_err(|Superseded| FleetError::Superseded)?;
@@ -128,7 +128,7 @@ impl FleetPort for FleetRouter {
     }
 
     fn lookup_session(&self, client: &ClientId) -> SessionLookup {
-        match self.local().client(client) {
+        match self.local().client_view(client) {
             Ok(Some(view)) if view.record.session.is_some() => SessionLookup::Session,
             Ok(_) => SessionLookup::NoSession,
             Err(_) => SessionLookup::Unknown,

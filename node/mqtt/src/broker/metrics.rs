@@ -202,7 +202,7 @@ fn count(counters: &[Counter; 3], qos: Qos) {
 }
 
 /// Counts a policy denial.
-pub(crate) fn refused(action: &'static str) {
+pub(crate) fn count_denied(action: &'static str) {
     counter!(REFUSED, "action" => action).increment(1);
 }
 

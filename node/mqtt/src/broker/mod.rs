@@ -130,7 +130,7 @@ impl Broker {
 
     /// Attaches the fleet. Later calls are ignored.
     pub fn attach(&self, fleet: Arc<dyn FleetPort>) {
-        self.common.attach(fleet);
+        self.common.attach_fleet(fleet);
     }
 
     /// Starts following shard ownership and peer reachability. Call once, after attaching the fleet
@@ -138,7 +138,7 @@ impl Broker {
     pub fn start(&self) {
         self.sessions.register_transfer_hook();
         self.routing.start_routes();
-        self.connections.follow();
+        self.connections.start_topology_watch();
     }
 
     /// Loads the stored state of a standalone node. Call once, before the first connection. Blocks

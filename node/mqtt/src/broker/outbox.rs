@@ -20,7 +20,7 @@ use super::{
     common::Common,
     metrics::{self, DropReason},
     peers::{PeerNotification, routes as words},
-    resend::source_of,
+    resend::resend_source,
     retry::RetryPolicy,
     ticket::{Outcome, Pending},
 };
@@ -48,7 +48,7 @@ impl Outbox for Broker {
         let mut message = Arc::unwrap_or_clone(message);
         // Documents carry the local time of their owner.
         message.received_at = self.common.now();
-        let source = source_of(&message);
+        let source = resend_source(&message);
         let pending = self.routing.route(message, RetryPolicy::WhileBusy);
         let pending = self.resend_on_failure(pending, source);
 
@@ -65,7 +65,7 @@ impl Outbox for Broker {
 
     fn resend(&self, mut message: Message) {
         message.received_at = self.common.now();
-        let source = source_of(&message);
+        let source = resend_source(&message);
         drop(self.resend_on_failure(self.routing.route_to_device(message), source));
     }
 
@@ -160,7 +160,7 @@ impl Outbox for Broker {
     }
 
     fn end_session(&self, client: &ClientId, epoch: SessionEpoch) {
-        self.connections.end(client, epoch);
+        self.connections.end_client_session(client, epoch);
     }
 }
 

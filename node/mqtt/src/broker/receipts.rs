@@ -52,17 +52,17 @@ impl Origin {
     }
 
     /// Identifies a retained write, which has no message ID, by its FNV-1a hash.
-    pub(crate) fn of_retained(message: &Message) -> Self {
+    pub(crate) fn for_retained(message: &Message) -> Self {
         let publisher = message.publisher.as_ref().map_or("", ClientId::as_str);
         let payload = message
             .payload
             .chunks(HASHED_BYTES_MAX)
             .next()
             .unwrap_or_default();
-        let mut count = 0xcbf2_9ce4_8422_2325_u64;
+        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         for part in [message.topic.as_bytes(), publisher.as_bytes(), payload] {
             for byte in part.iter().copied().chain([0]) {
-                count = (count ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+                hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
             }
         }
         Self::new(
@@ -70,7 +70,7 @@ impl Origin {
             NO_GATEWAY,
             MessageId {
                 boot: Boot(0),
-                count,
+                count: hash,
             },
         )
     }
@@ -148,7 +148,7 @@ struct ShardReceipts {
     /// For each source, former owners may have evicted the receipts before this message.
     horizons: BTreeMap<Source, MessageId>,
     sources: BTreeMap<Source, Usage>,
-    free: VecDeque<u16>,
+    free_slots: VecDeque<u16>,
 }
 
 impl ShardReceipts {
@@ -156,7 +156,7 @@ impl ShardReceipts {
         let used: BTreeSet<u16> = stored.iter().map(|row| row.slot).collect();
         let mut receipts = Self {
             term,
-            free: (0..SLOTS).filter(|slot| !used.contains(slot)).collect(),
+            free_slots: (0..SLOTS).filter(|slot| !used.contains(slot)).collect(),
             ..Self::default()
         };
 
@@ -165,7 +165,7 @@ impl ShardReceipts {
             receipts.insert(&row);
             receipts.inherited.insert(row.key(), row.receipt.sessions);
         }
-        if receipts.free.is_empty() {
+        if receipts.free_slots.is_empty() {
             let largest = receipts
                 .sources
                 .values()
@@ -216,7 +216,7 @@ impl ShardReceipts {
         {
             usage.keys.remove(index);
             usage.sessions -= entry.session_count;
-            self.free.push_front(row.slot);
+            self.free_slots.push_front(row.slot);
         }
     }
 
@@ -286,11 +286,11 @@ impl Receipts {
         );
         while receipts.session_count() > SESSIONS_MAX / self.0.len() {
             let slot = receipts.evict(|usage| usage.sessions)?;
-            receipts.free.push_back(slot);
+            receipts.free_slots.push_back(slot);
             write(Write::delete(Table::Queue, rows::receipt_key(slot)));
         }
 
-        let free = receipts.free.pop_front();
+        let free = receipts.free_slots.pop_front();
         let slot = free.or_else(|| receipts.evict(|usage| usage.keys.len()))?;
         let row = ReceiptRow { slot, receipt };
         receipts.insert(&row);

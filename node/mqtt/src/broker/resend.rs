@@ -32,7 +32,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 const MISSED_MAX: usize = 1_000;
 
 /// Returns the device and the source of a message that the shard owner can rebuild.
-pub(crate) fn source_of(message: &Message) -> Option<(DeviceId, Missed)> {
+pub(crate) fn resend_source(message: &Message) -> Option<(DeviceId, Missed)> {
     if message.publisher.is_some() {
         return None;
     }
@@ -110,7 +110,7 @@ impl Resends {
 
     /// Records a message that a session did not get, if it is addressed to that session's device.
     pub(crate) fn add_lost(&self, client: &ClientId, message: &Message) {
-        if let Some((device, missed)) = source_of(message)
+        if let Some((device, missed)) = resend_source(message)
             && device.as_str() == client.as_str()
         {
             self.add(device, missed);
@@ -188,7 +188,7 @@ mod tests {
                 Qos::AtLeastOnce,
                 Timestamp::default(),
             );
-            assert_eq!(source_of(&message).is_some(), is_resent, "{topic}");
+            assert_eq!(resend_source(&message).is_some(), is_resent, "{topic}");
         }
     }
 }

@@ -107,11 +107,11 @@ pub(crate) fn generation_key() -> Vec<u8> {
 }
 
 pub(crate) fn generation(generation: u64) -> Write {
-    Write::put(Table::Queue, generation_key(), encoded(&generation))
+    Write::put(Table::Queue, generation_key(), encode_row(&generation))
 }
 
 pub(crate) fn decode_generation(bytes: &[u8]) -> Result<u64, CodecError> {
-    decoded(bytes)
+    decode_row(bytes)
 }
 
 /// The key of a receipt in the queue table. Like the generation, it has no client ID. Since 0.4.
@@ -121,7 +121,11 @@ pub(crate) fn receipt_key(slot: u16) -> Vec<u8> {
 }
 
 pub(crate) fn receipt(row: &ReceiptRow) -> Write {
-    Write::put(Table::Queue, receipt_key(row.slot), encoded(&row.receipt))
+    Write::put(
+        Table::Queue,
+        receipt_key(row.slot),
+        encode_row(&row.receipt),
+    )
 }
 
 /// Returns `None` if a row of the queue table is not a readable receipt.
@@ -131,7 +135,7 @@ pub(crate) fn decode_receipt(key: &[u8], value: &[u8]) -> Option<ReceiptRow> {
     };
     Some(ReceiptRow {
         slot: u16::from_be_bytes([high, low]),
-        receipt: decoded(value).ok()?,
+        receipt: decode_row(value).ok()?,
     })
 }
 
@@ -158,7 +162,7 @@ pub(crate) fn sequence(rest: &[u8]) -> Option<u64> {
 }
 
 /// The packet identifier in the rest of a key.
-pub(crate) fn identifier(rest: &[u8]) -> Option<NonZeroU16> {
+pub(crate) fn parse_packet_id(rest: &[u8]) -> Option<NonZeroU16> {
     NonZeroU16::new(u16::from_be_bytes(rest.try_into().ok()?))
 }
 
@@ -171,7 +175,7 @@ pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
         released: delivery.released,
     };
     match &delivery.share {
-        Some(share) => encoded_as(
+        Some(share) => encode_row_as(
             if share.is_unsent {
                 FORMAT_UNSENT
             } else {
@@ -182,7 +186,7 @@ pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
                 filter: share.filter.as_str(),
             },
         ),
-        None => encoded(&queued),
+        None => encode_row(&queued),
     }
 }
 
@@ -194,7 +198,7 @@ pub(crate) fn encode_released() -> Vec<u8> {
         Qos::ExactlyOnce,
         umbel_core::time::Timestamp::default(),
     );
-    encoded(&QueuedRef {
+    encode_row(&QueuedRef {
         message: &empty,
         qos: Qos::ExactlyOnce,
         retain: false,
@@ -224,7 +228,7 @@ pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, Cod
             let (queued, _): (Queued, Origin) = codec::decode_body(body)?;
             (queued, None)
         },
-        _ => (decoded::<Queued>(bytes)?, None),
+        _ => (decode_row::<Queued>(bytes)?, None),
     };
 
     Ok(Delivery {
@@ -239,7 +243,7 @@ pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, Cod
 }
 
 pub(crate) fn encode_subscription(options: Options) -> Vec<u8> {
-    encoded(&Subscribed {
+    encode_row(&Subscribed {
         qos: options.qos,
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
@@ -248,7 +252,7 @@ pub(crate) fn encode_subscription(options: Options) -> Vec<u8> {
 }
 
 pub(crate) fn decode_subscription(bytes: &[u8]) -> Result<Options, CodecError> {
-    let row: Subscribed = decoded(bytes)?;
+    let row: Subscribed = decode_row(bytes)?;
     Ok(Options {
         qos: row.qos,
         no_local: row.no_local,
@@ -258,12 +262,12 @@ pub(crate) fn decode_subscription(bytes: &[u8]) -> Result<Options, CodecError> {
 }
 
 pub(crate) fn encode_retained(message: &Message) -> Vec<u8> {
-    encoded(message)
+    encode_row(message)
 }
 
 /// Encodes a retained message with its publisher's epoch. An empty payload is a tombstone.
 pub(crate) fn encode_retained_with_epoch(message: &Message, epoch: SessionEpoch) -> Vec<u8> {
-    encoded_as(FORMAT_WITH_EPOCH, &(message, epoch))
+    encode_row_as(FORMAT_WITH_EPOCH, &(message, epoch))
 }
 
 pub(crate) fn decode_retained(bytes: &[u8]) -> Result<Message, CodecError> {
@@ -272,7 +276,7 @@ pub(crate) fn decode_retained(bytes: &[u8]) -> Result<Message, CodecError> {
             let (message, epoch) = codec::decode_body(body)?;
             Ok(Message { epoch, ..message })
         },
-        _ => decoded(bytes),
+        _ => decode_row(bytes),
     }
 }
 
@@ -281,11 +285,11 @@ pub(crate) fn encode_inbound() -> Vec<u8> {
     vec![FORMAT]
 }
 
-fn encoded<T: Serialize>(value: &T) -> Vec<u8> {
-    encoded_as(FORMAT, value)
+fn encode_row<T: Serialize>(value: &T) -> Vec<u8> {
+    encode_row_as(FORMAT, value)
 }
 
-fn encoded_as<T: Serialize>(format: u8, value: &T) -> Vec<u8> {
+fn encode_row_as<T: Serialize>(format: u8, value: &T) -> Vec<u8> {
     // Only a record above 16 MiB can fail, and no packet is that large. An empty row fails visibly
     // on decoding.
     codec::encode(format, value)
@@ -293,7 +297,7 @@ fn encoded_as<T: Serialize>(format: u8, value: &T) -> Vec<u8> {
         .unwrap_or_default()
 }
 
-fn decoded<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+fn decode_row<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     match codec::split_format(bytes)? {
         (FORMAT, body) => codec::decode_body(body),
         (other, _) => Err(CodecError::Format(other)),

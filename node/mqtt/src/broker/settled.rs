@@ -49,7 +49,7 @@ impl Settled {
     }
 
     /// Keeps `retry` only for a failure.
-    pub(crate) fn or_retry(
+    pub(crate) fn with_retry(
         outcome: Outcome,
         retry: impl FnOnce(RetryContext<'_>) -> Pending + Send + 'static,
     ) -> Self {
@@ -67,7 +67,7 @@ impl Settled {
 
     /// A temporary failure. `retry` must repeat nothing that has succeeded.
     pub fn unavailable(retry: impl FnOnce() -> BoxFuture<'static, Self> + Send + 'static) -> Self {
-        Self::or_retry(Outcome::Unavailable, |_| start_settled(retry()))
+        Self::with_retry(Outcome::Unavailable, |_| start_settled(retry()))
     }
 
     pub fn from_spools(result: Result<(), SpoolRetry>) -> Self {
@@ -78,7 +78,7 @@ impl Settled {
     }
 
     pub(crate) fn from_history(result: Result<(), NotStored>, receipt: Receipt) -> Self {
-        Self::or_retry(result.into(), |context| {
+        Self::with_retry(result.into(), |context| {
             if let Some(fleet) = context.common.fleet() {
                 fleet.retry_history(context.message, context.author, &receipt);
             }
@@ -102,7 +102,7 @@ impl Settled {
         }
 
         let writes_state = self.writes_state || other.writes_state;
-        let combined = Self::or_retry(outcome, |context| {
+        let combined = Self::with_retry(outcome, |context| {
             self.retry(context).and(other.retry(context))
         });
         Self {

@@ -120,10 +120,10 @@ fn read(
         request_problem_information: true,
         authentication_method: None,
         authentication_data: None,
-        user: Vec::new(),
+        user_properties: Vec::new(),
     };
     if version.is_v5() {
-        properties(&mut reader, &mut connect)?;
+        read_connect_properties(&mut reader, &mut connect)?;
     }
 
     reader.text()?.clone_into(&mut connect.client_id);
@@ -137,7 +137,7 @@ fn read(
     }
 
     if flags & flag::WILL != 0 {
-        connect.will = Some(will(&mut reader, flags, version)?);
+        connect.will = Some(read_will(&mut reader, flags, version)?);
     }
 
     // In MQTT 3.1 the packet length takes precedence, so fields that the flags announce may be
@@ -171,16 +171,19 @@ fn check_flags(flags: u8, version: ProtocolVersion) -> Result<(), Malformed> {
     Ok(())
 }
 
-fn properties(reader: &mut Reader<'_>, connect: &mut Connect) -> Result<(), Malformed> {
+fn read_connect_properties(
+    reader: &mut Reader<'_>,
+    connect: &mut Connect,
+) -> Result<(), Malformed> {
     read_properties(reader, Allowed::CONNECT, |id, value| match (id, value) {
-        (id::SESSION_EXPIRY, Value::Four(seconds)) => connect.session_expiry = Some(seconds),
-        (id::RECEIVE_MAXIMUM, Value::Two(limit)) => {
+        (id::SESSION_EXPIRY, Value::U32(seconds)) => connect.session_expiry = Some(seconds),
+        (id::RECEIVE_MAXIMUM, Value::U16(limit)) => {
             connect.receive_maximum = NonZeroU16::new(limit).unwrap_or(NonZeroU16::MAX);
         },
-        (id::MAXIMUM_PACKET_SIZE, Value::Four(limit)) => {
+        (id::MAXIMUM_PACKET_SIZE, Value::U32(limit)) => {
             connect.maximum_packet_size = NonZeroU32::new(limit);
         },
-        (id::TOPIC_ALIAS_MAXIMUM, Value::Two(limit)) => connect.topic_alias_maximum = limit,
+        (id::TOPIC_ALIAS_MAXIMUM, Value::U16(limit)) => connect.topic_alias_maximum = limit,
         (id::REQUEST_RESPONSE_INFORMATION, Value::Byte(byte)) => {
             connect.request_response_information = byte == 1;
         },
@@ -194,7 +197,9 @@ fn properties(reader: &mut Reader<'_>, connect: &mut Connect) -> Result<(), Malf
             connect.authentication_data = Some(Bytes::copy_from_slice(data));
         },
         (id::USER, Value::Pair(name, value)) => {
-            connect.user.push((name.to_owned(), value.to_owned()));
+            connect
+                .user_properties
+                .push((name.to_owned(), value.to_owned()));
         },
         _ => {},
     })?;
@@ -205,14 +210,18 @@ fn properties(reader: &mut Reader<'_>, connect: &mut Connect) -> Result<(), Malf
     Ok(())
 }
 
-fn will(reader: &mut Reader<'_>, flags: u8, version: ProtocolVersion) -> Result<Will, Malformed> {
+fn read_will(
+    reader: &mut Reader<'_>,
+    flags: u8,
+    version: ProtocolVersion,
+) -> Result<Will, Malformed> {
     let mut properties = Properties::default();
     let mut delay = 0;
     let mut message_expiry = None;
     if version.is_v5() {
         read_properties(reader, Allowed::WILL, |id, value| match (id, value) {
-            (id::WILL_DELAY, Value::Four(seconds)) => delay = seconds,
-            (id::MESSAGE_EXPIRY, Value::Four(seconds)) => message_expiry = Some(seconds),
+            (id::WILL_DELAY, Value::U32(seconds)) => delay = seconds,
+            (id::MESSAGE_EXPIRY, Value::U32(seconds)) => message_expiry = Some(seconds),
             (id, value) => value.store_in(id, &mut properties),
         })?;
     }

@@ -58,13 +58,13 @@ impl Decoder {
     /// Decodes the packet at the start of `bytes`. An invalid header is rejected before the body
     /// arrives.
     pub fn decode(self, bytes: &[u8]) -> Result<Decoded, Malformed> {
-        self.split(bytes).map_err(|error| Malformed {
+        self.decode_frame(bytes).map_err(|error| Malformed {
             version: self.version.or(error.version),
             ..error
         })
     }
 
-    fn split(self, bytes: &[u8]) -> Result<Decoded, Malformed> {
+    fn decode_frame(self, bytes: &[u8]) -> Result<Decoded, Malformed> {
         let Some((&first_byte, rest)) = bytes.split_first() else {
             return Ok(Decoded::Incomplete { needed: 2 });
         };
@@ -286,8 +286,8 @@ fn publish_properties(
         ..
     } = properties.as_mut();
     read_properties(reader, Allowed::PUBLISH, |id, value| match (id, value) {
-        (id::MESSAGE_EXPIRY, Value::Four(seconds)) => *message_expiry = Some(seconds),
-        (id::TOPIC_ALIAS, Value::Two(alias)) => *topic_alias = NonZeroU16::new(alias),
+        (id::MESSAGE_EXPIRY, Value::U32(seconds)) => *message_expiry = Some(seconds),
+        (id::TOPIC_ALIAS, Value::U16(alias)) => *topic_alias = NonZeroU16::new(alias),
         (id, value) => value.store_in(id, message),
     })?;
     Ok(Some(properties))
@@ -321,7 +321,7 @@ fn ack(kind: PacketKind, body: &[u8], version: ProtocolVersion) -> Result<Ack, M
             if let Value::Text(text) = value {
                 ack_properties.reason_string = Some(text.to_owned());
             } else {
-                value.store_pair(&mut ack_properties.user);
+                value.store_pair(&mut ack_properties.user_properties);
             }
         })?;
     }

@@ -101,7 +101,7 @@ impl<'a> PublishParts<'a> {
                 + binary_property_len(properties.content_type.as_deref().map(str::as_bytes))?
                 + binary_property_len(properties.response_topic.as_deref().map(str::as_bytes))?
                 + binary_property_len(properties.correlation_data.as_deref())?
-                + user_len(&properties.user)?;
+                + user_properties_len(&properties.user)?;
         }
         Ok(len)
     }
@@ -138,7 +138,7 @@ impl<'a> PublishParts<'a> {
             buffer.put_u8(property::CORRELATION_DATA);
             put_binary(buffer, data);
         }
-        put_user(buffer, &properties.user);
+        put_user_properties(buffer, &properties.user);
     }
 }
 
@@ -212,7 +212,7 @@ fn encode_ack(
 fn ack_properties_len(properties: &AckProperties) -> Result<usize, TooLarge> {
     Ok(
         binary_property_len(properties.reason_string.as_deref().map(str::as_bytes))?
-            + user_len(&properties.user)?,
+            + user_properties_len(&properties.user_properties)?,
     )
 }
 
@@ -222,7 +222,7 @@ fn put_ack_properties(buffer: &mut BytesMut, properties: Option<&AckProperties>)
         buffer.put_u8(property::REASON_STRING);
         put_binary(buffer, text.as_bytes());
     }
-    put_user(buffer, &properties.user);
+    put_user_properties(buffer, &properties.user_properties);
 }
 
 /// Checks the size limit, reserves space for the packet and writes its fixed header.
@@ -277,16 +277,16 @@ fn binary_len(bytes: &[u8]) -> Result<usize, TooLarge> {
     }
 }
 
-fn user_len(user: &UserProperties) -> Result<usize, TooLarge> {
+fn user_properties_len(properties: &UserProperties) -> Result<usize, TooLarge> {
     let mut len = 0;
-    for (name, value) in user {
+    for (name, value) in properties {
         len += 1 + binary_len(name.as_bytes())? + binary_len(value.as_bytes())?;
     }
     Ok(len)
 }
 
-fn put_user(buffer: &mut BytesMut, user: &UserProperties) {
-    for (name, value) in user {
+fn put_user_properties(buffer: &mut BytesMut, properties: &UserProperties) {
+    for (name, value) in properties {
         buffer.put_u8(property::USER);
         put_binary(buffer, name.as_bytes());
         put_binary(buffer, value.as_bytes());

@@ -110,24 +110,24 @@ impl Body {
             block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
 
             let wants_response_info = connect.request_response_information;
-            block.flag(
+            block.flag_property(
                 id::REQUEST_RESPONSE_INFORMATION,
                 wants_response_info.then_some(true),
             );
             let declines_problem_info = !connect.request_problem_information;
-            block.flag(
+            block.flag_property(
                 id::REQUEST_PROBLEM_INFORMATION,
                 declines_problem_info.then_some(false),
             );
-            block.text(
+            block.text_property(
                 id::AUTHENTICATION_METHOD,
                 connect.authentication_method.as_deref(),
             );
-            block.data(
+            block.binary_property(
                 id::AUTHENTICATION_DATA,
                 connect.authentication_data.as_deref(),
             );
-            block.pairs(&connect.user);
+            block.user_properties(&connect.user_properties);
         });
 
         self.binary(connect.client_id.as_bytes());
@@ -175,14 +175,14 @@ impl Body {
             block.u16_property(id::RECEIVE_MAXIMUM, receive_maximum);
             // Without a value it is 2.
             let is_limited = ack.maximum_qos < Qos::ExactlyOnce;
-            block.flag(
+            block.flag_property(
                 id::MAXIMUM_QOS,
                 is_limited.then_some(ack.maximum_qos == Qos::AtLeastOnce),
             );
             block.availability(id::RETAIN_AVAILABLE, ack.retain_available);
 
             block.u32_property(id::MAXIMUM_PACKET_SIZE, ack.maximum_packet_size);
-            block.text(id::ASSIGNED_CLIENT_ID, ack.assigned_client_id.as_deref());
+            block.text_property(id::ASSIGNED_CLIENT_ID, ack.assigned_client_id.as_deref());
             let aliases = ack.topic_alias_maximum;
             block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
 
@@ -194,14 +194,14 @@ impl Body {
             block.availability(id::SHARED_AVAILABLE, ack.shared_available);
 
             block.u16_property(id::SERVER_KEEP_ALIVE, ack.server_keep_alive);
-            block.text(
+            block.text_property(
                 id::RESPONSE_INFORMATION,
                 ack.response_information.as_deref(),
             );
-            block.text(id::SERVER_REFERENCE, ack.server_reference.as_deref());
+            block.text_property(id::SERVER_REFERENCE, ack.server_reference.as_deref());
             if with_diagnostics {
-                block.text(id::REASON_STRING, ack.reason_string.as_deref());
-                block.pairs(&ack.user);
+                block.text_property(id::REASON_STRING, ack.reason_string.as_deref());
+                block.user_properties(&ack.user_properties);
             }
         });
     }
@@ -213,7 +213,7 @@ impl Body {
                 block.bytes.put_u8(id::SUBSCRIPTION_ID);
                 put_varint(&mut block.bytes, subscription.get());
             }
-            block.pairs(&subscribe.user);
+            block.user_properties(&subscribe.user_properties);
         });
 
         for entry in &subscribe.filters {
@@ -229,7 +229,7 @@ impl Body {
 
     fn unsubscribe(&mut self, unsubscribe: &Unsubscribe) {
         self.bytes.put_u16(unsubscribe.packet_id.get());
-        self.properties(|block| block.pairs(&unsubscribe.user));
+        self.properties(|block| block.user_properties(&unsubscribe.user_properties));
         for filter in &unsubscribe.filters {
             self.binary(filter.as_bytes());
         }
@@ -261,10 +261,10 @@ impl Body {
         let with_diagnostics = self.with_diagnostics;
         self.properties(|block| {
             block.u32_property(id::SESSION_EXPIRY, disconnect.session_expiry);
-            block.text(id::SERVER_REFERENCE, disconnect.server_reference.as_deref());
+            block.text_property(id::SERVER_REFERENCE, disconnect.server_reference.as_deref());
             if with_diagnostics {
-                block.text(id::REASON_STRING, disconnect.reason_string.as_deref());
-                block.pairs(&disconnect.user);
+                block.text_property(id::REASON_STRING, disconnect.reason_string.as_deref());
+                block.user_properties(&disconnect.user_properties);
             }
         });
     }
@@ -273,11 +273,11 @@ impl Body {
         self.bytes.put_u8(auth.reason.value());
         let with_diagnostics = self.with_diagnostics;
         self.properties(|block| {
-            block.text(id::AUTHENTICATION_METHOD, auth.method.as_deref());
-            block.data(id::AUTHENTICATION_DATA, auth.data.as_deref());
+            block.text_property(id::AUTHENTICATION_METHOD, auth.method.as_deref());
+            block.binary_property(id::AUTHENTICATION_DATA, auth.data.as_deref());
             if with_diagnostics {
-                block.text(id::REASON_STRING, auth.reason_string.as_deref());
-                block.pairs(&auth.user);
+                block.text_property(id::REASON_STRING, auth.reason_string.as_deref());
+                block.user_properties(&auth.user_properties);
             }
         });
     }
@@ -286,8 +286,8 @@ impl Body {
         let properties = properties.filter(|_| self.with_diagnostics);
         self.properties(|block| {
             if let Some(properties) = properties {
-                block.text(id::REASON_STRING, properties.reason_string.as_deref());
-                block.pairs(&properties.user);
+                block.text_property(id::REASON_STRING, properties.reason_string.as_deref());
+                block.user_properties(&properties.user_properties);
             }
         });
     }
@@ -320,15 +320,15 @@ impl Body {
         }
     }
 
-    fn data(&mut self, id: u8, bytes: Option<&[u8]>) {
+    fn binary_property(&mut self, id: u8, bytes: Option<&[u8]>) {
         if let Some(bytes) = bytes {
             self.bytes.put_u8(id);
             self.binary(bytes);
         }
     }
 
-    fn text(&mut self, id: u8, text: Option<&str>) {
-        self.data(id, text.map(str::as_bytes));
+    fn text_property(&mut self, id: u8, text: Option<&str>) {
+        self.binary_property(id, text.map(str::as_bytes));
     }
 
     fn u16_property(&mut self, id: u8, value: Option<u16>) {
@@ -345,7 +345,7 @@ impl Body {
         }
     }
 
-    fn flag(&mut self, id: u8, value: Option<bool>) {
+    fn flag_property(&mut self, id: u8, value: Option<bool>) {
         if let Some(value) = value {
             self.bytes.put_slice(&[id, u8::from(value)]);
         }
@@ -353,22 +353,22 @@ impl Body {
 
     /// Writes an availability flag. The default is true, so only false is written.
     fn availability(&mut self, id: u8, is_available: bool) {
-        self.flag(id, (!is_available).then_some(false));
+        self.flag_property(id, (!is_available).then_some(false));
     }
 
-    fn pairs(&mut self, user: &UserProperties) {
-        for (name, value) in user {
-            self.text(id::USER, Some(name));
+    fn user_properties(&mut self, properties: &UserProperties) {
+        for (name, value) in properties {
+            self.text_property(id::USER, Some(name));
             self.binary(value.as_bytes());
         }
     }
 
     fn message_properties(&mut self, properties: &Properties) {
-        self.flag(id::PAYLOAD_FORMAT, properties.payload_is_utf8);
-        self.text(id::CONTENT_TYPE, properties.content_type.as_deref());
-        self.text(id::RESPONSE_TOPIC, properties.response_topic.as_deref());
-        self.data(id::CORRELATION_DATA, properties.correlation_data.as_deref());
-        self.pairs(&properties.user);
+        self.flag_property(id::PAYLOAD_FORMAT, properties.payload_is_utf8);
+        self.text_property(id::CONTENT_TYPE, properties.content_type.as_deref());
+        self.text_property(id::RESPONSE_TOPIC, properties.response_topic.as_deref());
+        self.binary_property(id::CORRELATION_DATA, properties.correlation_data.as_deref());
+        self.user_properties(&properties.user);
     }
 }
 

@@ -79,8 +79,8 @@ impl Allowed {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value<'a> {
     Byte(u8),
-    Two(u16),
-    Four(u32),
+    U16(u16),
+    U32(u32),
     Varint(u32),
     Text(&'a str),
     Binary(&'a [u8]),
@@ -106,9 +106,9 @@ impl Value<'_> {
     }
 
     /// Stores a user property.
-    pub(super) fn store_pair(self, user: &mut UserProperties) {
+    pub(super) fn store_pair(self, user_properties: &mut UserProperties) {
         if let Value::Pair(name, value) = self {
-            user.push((name.to_owned(), value.to_owned()));
+            user_properties.push((name.to_owned(), value.to_owned()));
         }
     }
 }
@@ -155,9 +155,9 @@ fn read<'a>(block: &mut Reader<'a>, id: u8) -> Result<Value<'a>, Malformed> {
         id::PAYLOAD_FORMAT | id::REQUEST_PROBLEM_INFORMATION | id::REQUEST_RESPONSE_INFORMATION => {
             Value::Byte(block.u8()?)
         },
-        id::RECEIVE_MAXIMUM | id::TOPIC_ALIAS_MAXIMUM | id::TOPIC_ALIAS => Value::Two(block.u16()?),
+        id::RECEIVE_MAXIMUM | id::TOPIC_ALIAS_MAXIMUM | id::TOPIC_ALIAS => Value::U16(block.u16()?),
         id::MESSAGE_EXPIRY | id::SESSION_EXPIRY | id::WILL_DELAY | id::MAXIMUM_PACKET_SIZE => {
-            Value::Four(block.u32()?)
+            Value::U32(block.u32()?)
         },
         id::SUBSCRIPTION_ID => Value::Varint(block.varint()?),
         id::CORRELATION_DATA | id::AUTHENTICATION_DATA => Value::Binary(block.binary()?),
@@ -172,9 +172,9 @@ fn read<'a>(block: &mut Reader<'a>, id: u8) -> Result<Value<'a>, Malformed> {
 /// Rejects values that are invalid for the property.
 fn check(id: u8, value: Value<'_>) -> Result<(), Malformed> {
     let is_valid = match (id, value) {
-        (id::TOPIC_ALIAS, Value::Two(0)) => return Err(MalformedCause::TopicAlias.into()),
-        (id::RECEIVE_MAXIMUM, Value::Two(0))
-        | (id::MAXIMUM_PACKET_SIZE, Value::Four(0))
+        (id::TOPIC_ALIAS, Value::U16(0)) => return Err(MalformedCause::TopicAlias.into()),
+        (id::RECEIVE_MAXIMUM, Value::U16(0))
+        | (id::MAXIMUM_PACKET_SIZE, Value::U32(0))
         | (id::SUBSCRIPTION_ID, Value::Varint(0)) => false,
         (id::RESPONSE_TOPIC, Value::Text(topic)) => !topic.is_empty() && !has_wildcard(topic),
         (_, Value::Byte(byte)) => byte <= 1,

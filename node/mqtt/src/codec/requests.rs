@@ -30,20 +30,20 @@ pub(super) fn subscribe(body: &[u8], version: ProtocolVersion) -> Result<Subscri
         packet_id: reader.packet_id()?,
         subscription_id: None,
         filters: Vec::new(),
-        user: Vec::new(),
+        user_properties: Vec::new(),
     };
 
     if version.is_v5() {
         let Subscribe {
             subscription_id,
-            user,
+            user_properties,
             ..
         } = &mut subscribe;
         read_properties(&mut reader, Allowed::SUBSCRIBE, |_, value| {
             if let Value::Varint(id) = value {
                 *subscription_id = NonZeroU32::new(id);
             } else {
-                value.store_pair(user);
+                value.store_pair(user_properties);
             }
         })?;
     }
@@ -65,10 +65,10 @@ pub(super) fn subscribe(body: &[u8], version: ProtocolVersion) -> Result<Subscri
 pub(super) fn unsubscribe(body: &[u8], version: ProtocolVersion) -> Result<Unsubscribe, Malformed> {
     let mut reader = Reader::new(body);
     let packet_id = reader.packet_id()?;
-    let mut user = UserProperties::new();
+    let mut user_properties = UserProperties::new();
     if version.is_v5() {
         read_properties(&mut reader, Allowed::UNSUBSCRIBE, |_, value| {
-            value.store_pair(&mut user);
+            value.store_pair(&mut user_properties);
         })?;
     }
 
@@ -83,7 +83,7 @@ pub(super) fn unsubscribe(body: &[u8], version: ProtocolVersion) -> Result<Unsub
     Ok(Unsubscribe {
         packet_id,
         filters,
-        user,
+        user_properties,
     })
 }
 
@@ -154,13 +154,13 @@ pub(super) fn disconnect(body: &[u8], version: ProtocolVersion) -> Result<Discon
         if !reader.is_empty() {
             read_properties(&mut reader, Allowed::DISCONNECT, |id, value| {
                 match (id, value) {
-                    (id::SESSION_EXPIRY, Value::Four(seconds)) => {
+                    (id::SESSION_EXPIRY, Value::U32(seconds)) => {
                         disconnect.session_expiry = Some(seconds);
                     },
                     (id::REASON_STRING, Value::Text(text)) => {
                         disconnect.reason_string = Some(text.to_owned());
                     },
-                    (_, value) => value.store_pair(&mut disconnect.user),
+                    (_, value) => value.store_pair(&mut disconnect.user_properties),
                 }
             })?;
         }
@@ -185,7 +185,7 @@ pub(super) fn auth(body: &[u8]) -> Result<Auth, Malformed> {
         method: None,
         data: None,
         reason_string: None,
-        user: Vec::new(),
+        user_properties: Vec::new(),
     };
     read_properties(&mut reader, Allowed::AUTH, |id, value| match (id, value) {
         (id::AUTHENTICATION_METHOD, Value::Text(method)) => auth.method = Some(method.to_owned()),
@@ -193,7 +193,7 @@ pub(super) fn auth(body: &[u8]) -> Result<Auth, Malformed> {
             auth.data = Some(Bytes::copy_from_slice(data));
         },
         (id::REASON_STRING, Value::Text(text)) => auth.reason_string = Some(text.to_owned()),
-        (_, value) => value.store_pair(&mut auth.user),
+        (_, value) => value.store_pair(&mut auth.user_properties),
     })?;
 
     if auth.method.is_none() {

@@ -44,7 +44,7 @@ impl Loss {
 impl<S: Stream, G: Admission> Connection<S, G> {
     /// Like [`Self::poll`], but waits for its turn in a mass disconnect. Any wake-up ends that wait,
     /// so it delays no takeover, message or shutdown.
-    pub(super) fn poll_paced(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
+    pub(super) fn poll_with_deferred_close(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
         if let Some(loss) = self.registration.as_ref().and_then(|entry| entry.loss) {
             return Poll::Ready(loss.close());
         }
@@ -160,7 +160,7 @@ async fn discard<S: Stream>(stream: &mut S) -> std::io::Result<()> {
     let mut remaining = LINGER_BYTES;
     while remaining > 0 {
         let count = poll_fn(|cx| {
-            super::scratch::with_read(|bytes| {
+            super::scratch::with_read_buffer(|bytes| {
                 let mut buffer = ReadBuf::new(bytes);
                 Pin::new(&mut *stream)
                     .poll_read(cx, &mut buffer)

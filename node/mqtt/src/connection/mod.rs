@@ -78,7 +78,7 @@ impl<S: Stream, G: Admission> Future for ConnectionTask<S, G> {
                     None => *phase = Phase::Done,
                 },
                 Phase::Open(connection) => {
-                    let close = ready!(connection.poll_paced(cx));
+                    let close = ready!(connection.poll_with_deferred_close(cx));
                     if let Phase::Open(connection) = std::mem::replace(phase, Phase::Done) {
                         *phase = Phase::Closing(Box::pin(connection.close(close)));
                     }
@@ -103,7 +103,7 @@ pub(crate) struct Connection<S, G: Admission> {
     peer: Box<Peer>,
     decoder: Decoder,
     /// Bytes received and not handled: the start of a packet, or whole packets that had to wait.
-    partial: Vec<u8>,
+    unhandled_input: Vec<u8>,
     /// `partial` may start with a whole packet.
     has_packets: bool,
     out: Outgoing,
@@ -148,7 +148,7 @@ pub(super) struct Opened<D> {
     auth_generation: u32,
     session: D,
     decoder: Decoder,
-    partial: Vec<u8>,
+    unhandled_input: Vec<u8>,
     out: Outgoing,
     keep_alive_secs: u16,
 }
@@ -175,8 +175,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             context,
             peer: Box::new(peer),
             decoder: opened.decoder,
-            has_packets: !opened.partial.is_empty(),
-            partial: opened.partial,
+            has_packets: !opened.unhandled_input.is_empty(),
+            unhandled_input: opened.unhandled_input,
             out: opened.out,
             written: 0,
             needs_flush: false,
@@ -199,7 +199,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             loss: None,
         });
 
-        self.context.counters.opened(transport);
+        self.context.counters.count_opened(transport);
         if let Some(gauge) = self.context.counters.connections(transport, true) {
             gauge.increment(1.0);
         }

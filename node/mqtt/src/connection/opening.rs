@@ -16,7 +16,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use umbel_actors::caller;
 
-use super::{Connection, Opened, Stream, closing::shut_down_gracefully, scratch::with_read};
+use super::{Connection, Opened, Stream, closing::shut_down_gracefully, scratch::with_read_buffer};
 use crate::{
     close::{Close, CloseCause},
     codec::{Decoded, Decoder, Malformed, MalformedCause, encode},
@@ -95,14 +95,14 @@ pub(crate) async fn open<S: Stream, G: Admission>(
                 auth_generation,
                 session,
                 decoder,
-                partial: received,
+                unhandled_input: received,
                 out,
                 keep_alive_secs,
             };
             Some(Connection::new(stream, peer, context, opened))
         },
         Err(rejection) => {
-            summary.refused(&rejection, &context, &peer);
+            summary.record_rejection(&rejection, &context, &peer);
             let limit = summary.maximum_packet_size;
             reject_client(stream, rejection, version, limit, &context).await;
             None
@@ -125,7 +125,8 @@ async fn admit<S: Stream, G: Admission>(
     }
 
     // Tokio may not know yet that the client closed while its socket was in the kernel's queue.
-    if stream.is_socket_ready(PollFlags::RDHUP) && has_left(stream, received, context).await {
+    if stream.is_socket_ready(PollFlags::RDHUP) && has_disconnected(stream, received, context).await
+    {
         return None;
     }
 
@@ -134,7 +135,7 @@ async fn admit<S: Stream, G: Admission>(
     let mut pending_session = pin!(caller::with_departure(departure.clone(), pending_session));
     tokio::select! {
         biased;
-        true = has_left(stream, received, context) => departure.cancel(),
+        true = has_disconnected(stream, received, context) => departure.cancel(),
         answer = &mut pending_session => return Some(answer),
     }
 
@@ -168,7 +169,7 @@ impl ConnectSummary {
     }
 
     /// Counts and logs a refusal.
-    fn refused<G: Admission>(
+    fn record_rejection<G: Admission>(
         &self,
         rejection: &ConnectRejection,
         context: &ServerContext<G>,
@@ -261,7 +262,7 @@ async fn read_some<S: Stream>(
     max_bytes: usize,
 ) -> std::io::Result<usize> {
     poll_fn(|cx| {
-        with_read(|bytes| {
+        with_read_buffer(|bytes| {
             // An empty buffer would look like the end of the stream.
             let max_bytes = max_bytes.min(bytes.len());
             let mut buffer = ReadBuf::new(bytes.get_mut(..max_bytes).unwrap_or_default());
@@ -278,7 +279,7 @@ async fn read_some<S: Stream>(
 
 /// Waits for input, and returns whether the client closed without sending anything after CONNECT.
 /// It then never counts as connected, and no will is due. Appends any new input to `received`.
-async fn has_left<S: Stream, G: Admission>(
+async fn has_disconnected<S: Stream, G: Admission>(
     stream: &mut S,
     received: &mut Vec<u8>,
     context: &ServerContext<G>,
@@ -402,7 +403,7 @@ mod tests {
         };
         let peer = Peer {
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            target: None,
+            server_address: None,
             listener: ListenerId::new("mqtt"),
             transport: Transport::Tcp,
             certificates: None,

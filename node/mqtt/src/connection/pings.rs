@@ -53,18 +53,18 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     ) -> Result<(), Close> {
         // A session that holds no packet reads again, which unmutes the socket.
         let is_sending = self.read_ahead(cx, scratch, true);
-        let is_drained = self.partial.len() < READ_AHEAD_BYTES;
+        let is_drained = self.unhandled_input.len() < READ_AHEAD_BYTES;
         let last_publish = self.handle_buffered_pings(now)?;
         if !is_sending || !is_drained {
             return Ok(());
         }
 
-        let rest = self.partial.split_off(last_publish);
-        self.consume_partial(now, budget)?;
-        if self.partial.is_empty() && self.session.wants_input() {
+        let rest = self.unhandled_input.split_off(last_publish);
+        self.consume_buffered(now, budget)?;
+        if self.unhandled_input.is_empty() && self.session.wants_input() {
             self.session.on_input_drained();
         }
-        self.partial.extend(rest);
+        self.unhandled_input.extend(rest);
         self.has_packets = true;
         Ok(())
     }
@@ -91,9 +91,11 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         may_mute: bool,
     ) -> bool {
         let mut is_muted = false;
-        while self.partial.len() < READ_AHEAD_BYTES {
+        while self.unhandled_input.len() < READ_AHEAD_BYTES {
             let waker = if is_muted { Waker::noop() } else { cx.waker() };
-            let max_bytes = scratch.len().min(READ_AHEAD_BYTES - self.partial.len());
+            let max_bytes = scratch
+                .len()
+                .min(READ_AHEAD_BYTES - self.unhandled_input.len());
             let mut buffer = ReadBuf::new(scratch.get_mut(..max_bytes).unwrap_or_default());
             let read_result =
                 Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(waker), &mut buffer);
@@ -111,7 +113,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
             self.context.counters.bytes_in.increment(bytes.len() as u64);
             self.session.on_read();
-            self.partial.extend_from_slice(bytes);
+            self.unhandled_input.extend_from_slice(bytes);
             self.has_packets = true;
             is_muted = may_mute;
         }
@@ -123,9 +125,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     pub(super) fn handle_buffered_pings(&mut self, now: Tick) -> Result<usize, Close> {
         let mut last_publish_offset = 0;
         let mut offset = 0;
-        while let Some(rest) = self.partial.get(offset..) {
+        while let Some(rest) = self.unhandled_input.get(offset..) {
             if rest.starts_with(&PINGREQ) {
-                self.partial.drain(offset..offset + PINGREQ.len());
+                self.unhandled_input.drain(offset..offset + PINGREQ.len());
                 self.handle(Packet::PingReq, now)?;
             } else if let Some(length) = packet_length(rest) {
                 if rest

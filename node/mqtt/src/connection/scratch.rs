@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// The thread's read buffer, for the length of a call; a nested borrower gets one of its own.
-pub(super) fn with_read<R>(run: impl FnOnce(&mut [u8]) -> R) -> R {
+pub(super) fn with_read_buffer<R>(run: impl FnOnce(&mut [u8]) -> R) -> R {
     let mut buffer = READ
         .with(|read| read.borrow_mut().take())
         .unwrap_or_else(|| vec![0; READ_BYTES].into_boxed_slice());
@@ -26,7 +26,7 @@ pub(super) fn with_read<R>(run: impl FnOnce(&mut [u8]) -> R) -> R {
 }
 
 /// Gives `buffer` the thread's memory if it has none of its own.
-pub(super) fn lend_write(buffer: &mut BytesMut) {
+pub(super) fn lend_write_buffer(buffer: &mut BytesMut) {
     if buffer.capacity() == 0
         && let Some(spare_buffer) = WRITE.take()
     {
@@ -35,7 +35,7 @@ pub(super) fn lend_write(buffer: &mut BytesMut) {
 }
 
 /// Returns the buffer to the thread. Unwritten bytes move into an exactly sized buffer.
-pub(super) fn reclaim_write(buffer: &mut BytesMut, written: &mut usize) {
+pub(super) fn reclaim_write_buffer(buffer: &mut BytesMut, written: &mut usize) {
     let unwritten = buffer.get(*written..).unwrap_or_default();
     let rest = if unwritten.is_empty() {
         BytesMut::new()

@@ -13,7 +13,7 @@ use umbel_core::time::Tick;
 use super::{
     Connection, Stream,
     closing::Loss,
-    scratch::{lend_write, reclaim_write, with_read},
+    scratch::{lend_write_buffer, reclaim_write_buffer, with_read_buffer},
     timer::Expired,
 };
 use crate::{
@@ -91,9 +91,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             ready!(pin!(yield_now()).poll(cx));
         }
 
-        lend_write(self.out.buffer_mut());
-        let result = with_read(|scratch| self.rounds(cx, now, scratch));
-        reclaim_write(self.out.buffer_mut(), &mut self.written);
+        lend_write_buffer(self.out.buffer_mut());
+        let result = with_read_buffer(|scratch| self.poll_rounds(cx, now, scratch));
+        reclaim_write_buffer(self.out.buffer_mut(), &mut self.written);
         match result {
             Poll::Ready(Err(close)) => return Poll::Ready(close),
             Poll::Ready(Ok(())) => cx.waker().wake_by_ref(),
@@ -137,7 +137,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     }
 
     /// Returns `Ready(Ok)` to yield while there may be more work.
-    fn rounds(
+    fn poll_rounds(
         &mut self,
         cx: &mut Context<'_>,
         now: Tick,
@@ -236,9 +236,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     /// Polls the session only for a close request, while the socket is blocked.
     fn poll_ended(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Result<(), Close>> {
-        self.out.hold(true);
+        self.out.set_blocked(true);
         let result = self.session.poll_output(cx, now, &mut self.out);
-        self.out.hold(false);
+        self.out.set_blocked(false);
         match result {
             Poll::Ready(Err(close)) => Poll::Ready(Err(close)),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
@@ -284,7 +284,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         budget: &mut usize,
     ) -> Poll<Result<(), Close>> {
         if self.has_packets {
-            return Poll::Ready(self.consume_partial(now, budget));
+            return Poll::Ready(self.consume_buffered(now, budget));
         }
 
         let mut buffer = ReadBuf::new(scratch);
@@ -299,32 +299,32 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
         self.context.counters.bytes_in.increment(bytes.len() as u64);
         self.session.on_read();
-        if self.partial.is_empty() {
+        if self.unhandled_input.is_empty() {
             let used = self.consume(bytes, now, budget)?;
-            self.keep_partial(bytes.get(used..).unwrap_or_default(), now);
+            self.buffer_input(bytes.get(used..).unwrap_or_default(), now);
             return Poll::Ready(Ok(()));
         }
-        self.keep_partial(bytes, now);
-        Poll::Ready(self.consume_partial(now, budget))
+        self.buffer_input(bytes, now);
+        Poll::Ready(self.consume_buffered(now, budget))
     }
 
-    fn keep_partial(&mut self, bytes: &[u8], now: Tick) {
-        let steps_before = self.partial.len() / PROGRESS_BYTES;
-        self.partial.extend_from_slice(bytes);
-        if self.partial.len() / PROGRESS_BYTES > steps_before {
+    fn buffer_input(&mut self, bytes: &[u8], now: Tick) {
+        let steps_before = self.unhandled_input.len() / PROGRESS_BYTES;
+        self.unhandled_input.extend_from_slice(bytes);
+        if self.unhandled_input.len() / PROGRESS_BYTES > steps_before {
             self.last_input = now;
         }
     }
 
-    pub(super) fn consume_partial(&mut self, now: Tick, budget: &mut usize) -> Result<(), Close> {
-        let mut partial = std::mem::take(&mut self.partial);
-        let used = self.consume(&partial, now, budget)?;
-        if used < partial.len() {
-            partial.drain(..used);
-            if used > 0 && partial.capacity() > partial.len() + PARTIAL_SLACK_BYTES {
-                partial.shrink_to_fit();
+    pub(super) fn consume_buffered(&mut self, now: Tick, budget: &mut usize) -> Result<(), Close> {
+        let mut input = std::mem::take(&mut self.unhandled_input);
+        let used = self.consume(&input, now, budget)?;
+        if used < input.len() {
+            input.drain(..used);
+            if used > 0 && input.capacity() > input.len() + PARTIAL_SLACK_BYTES {
+                input.shrink_to_fit();
             }
-            self.partial = partial;
+            self.unhandled_input = input;
         }
         Ok(())
     }

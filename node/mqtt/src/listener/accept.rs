@@ -122,7 +122,7 @@ impl<G: Admission> AcceptLoop<G> {
 
         let accepting = async {
             loop {
-                self.round(&mut port, admit).await;
+                self.accept_round(&mut port, admit).await;
             }
         };
         self.stop.run_until_cancelled(accepting).await;
@@ -136,9 +136,9 @@ impl<G: Admission> AcceptLoop<G> {
         }
     }
 
-    async fn round<A: Acceptor>(&self, port: &mut Port<A>, admit: Admit<G, A::Stream>) {
+    async fn accept_round<A: Acceptor>(&self, port: &mut Port<A>, admit: Admit<G, A::Stream>) {
         if port.queue.is_empty() && port.throttled_until.is_none() {
-            let accepted = next(&port.listener, &mut port.coalescing).await;
+            let accepted = accept_coalesced(&port.listener, &mut port.coalescing).await;
             self.enqueue(port, accepted).await;
         }
         let is_congested = self.context.is_congested();
@@ -217,7 +217,7 @@ impl<G: Admission> AcceptLoop<G> {
     /// Takes a socket that has waited too long. Near the connection limit, sockets give up their
     /// permits sooner, so that new clients and other listeners get some.
     fn pop_rejected<A: Acceptor>(&self, port: &mut Port<A>) -> Option<AcceptedSocket<A::Stream>> {
-        if self.context.connections.available_permits() <= port.queue.len() / 16 {
+        if self.context.connection_permits.available_permits() <= port.queue.len() / 16 {
             port.queue.pop_stale()
         } else {
             port.queue.pop_expired()
@@ -227,13 +227,13 @@ impl<G: Admission> AcceptLoop<G> {
     /// At the connection limit, takes the permit of an idle half-open connection.
     async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         let context = &self.context;
-        if let Ok(permit) = Arc::clone(&context.connections).try_acquire_owned() {
+        if let Ok(permit) = Arc::clone(&context.connection_permits).try_acquire_owned() {
             return Some(permit);
         }
         if !context.half_open.evict_idle() {
             return None;
         }
-        let released = Arc::clone(&context.connections).acquire_owned();
+        let released = Arc::clone(&context.connection_permits).acquire_owned();
         timeout(EVICTION_TIMEOUT, released).await.ok()?.ok()
     }
 
@@ -274,7 +274,7 @@ impl<G: Admission> AcceptLoop<G> {
     async fn back_off(&self, port: &mut Port<impl Acceptor>, error: &io::Error) {
         if is_exhausted(error) {
             self.context.counters.accept_exhausted.increment(1);
-            for _ in 0..port.spare_descriptor.refuse_some(&port.listener) {
+            for _ in 0..port.spare_descriptor.reject_queued_sockets(&port.listener) {
                 self.context
                     .record_refusal(Refusal::NoFiles, UNKNOWN_ADDRESS, error);
             }
@@ -294,7 +294,7 @@ async fn accept<A: Acceptor>(listener: &A) -> io::Result<(A::Stream, SocketAddr)
 
 /// Accepts the next connection. During a storm, waits briefly so that connections are accepted in
 /// batches.
-async fn next<A: Acceptor>(
+async fn accept_coalesced<A: Acceptor>(
     listener: &A,
     coalescing: &mut Coalescing,
 ) -> io::Result<(A::Stream, SocketAddr)> {
@@ -326,7 +326,7 @@ impl SpareDescriptor {
     }
 
     /// Accepts and closes some queued connections. Returns their number.
-    fn refuse_some(&mut self, listener: &impl Acceptor) -> usize {
+    fn reject_queued_sockets(&mut self, listener: &impl Acceptor) -> usize {
         self.0 = None;
         let mut cx = Context::from_waker(Waker::noop());
         let accepted = std::iter::from_fn(|| match listener.poll_accept(&mut cx) {

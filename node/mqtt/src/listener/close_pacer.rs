@@ -33,7 +33,7 @@ pub(crate) struct ClosePacer {
 struct State {
     /// `None` until the pacer runs.
     interval_start: Option<Instant>,
-    immediate: usize,
+    immediate_closes: usize,
     /// One entry per deferred close. An entry whose connection has closed causes a harmless wake-up.
     waiting: VecDeque<SlotIndex>,
 }
@@ -47,10 +47,10 @@ impl ClosePacer {
         };
         if start.elapsed() >= INTERVAL {
             state.interval_start = Some(Instant::now());
-            state.immediate = 0;
+            state.immediate_closes = 0;
         }
-        if state.immediate < IMMEDIATE_MAX {
-            state.immediate += 1;
+        if state.immediate_closes < IMMEDIATE_MAX {
+            state.immediate_closes += 1;
             return false;
         }
 
@@ -65,15 +65,15 @@ impl ClosePacer {
         loop {
             self.has_work.notified().await;
             let started_at = Instant::now();
-            let mut previous = 0;
+            let mut previous_remaining = 0;
             while let Some(remaining) = self.wake_batch(&wake) {
                 // A growing queue means that live connections may still wait behind lost ones.
-                if remaining > previous && started_at.elapsed() < SLOWDOWN_MAX {
+                if remaining > previous_remaining && started_at.elapsed() < SLOWDOWN_MAX {
                     sleep(INTERVAL).await;
                 } else {
                     yield_now().await;
                 }
-                previous = remaining;
+                previous_remaining = remaining;
             }
         }
     }

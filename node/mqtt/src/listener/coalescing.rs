@@ -29,7 +29,7 @@ pub(super) struct Coalescing {
     batch: u32,
     window_start: Instant,
     /// Connections accepted after `window_start`.
-    observed: u32,
+    accepted_in_window: u32,
     not_before: Instant,
 }
 
@@ -39,14 +39,14 @@ impl Coalescing {
             rate_before: None,
             batch: 0,
             window_start: now,
-            observed: 0,
+            accepted_in_window: 0,
             not_before: now,
         }
     }
 
     pub(super) const fn accepted(&mut self) {
         self.batch = self.batch.saturating_add(1);
-        self.observed = self.observed.saturating_add(1);
+        self.accepted_in_window = self.accepted_in_window.saturating_add(1);
     }
 
     /// Call when the queue is empty. Returns whether to sleep for [`COALESCE_DELAY`] before the
@@ -73,7 +73,7 @@ impl Coalescing {
         let span = now.duration_since(self.window_start);
         (span >= RATE_WINDOW).then(|| {
             self.window_start = now;
-            f64::from(std::mem::take(&mut self.observed)) / span.as_secs_f64()
+            f64::from(std::mem::take(&mut self.accepted_in_window)) / span.as_secs_f64()
         })
     }
 }

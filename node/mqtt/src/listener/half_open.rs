@@ -74,7 +74,7 @@ pub(crate) struct IdleTimer {
 /// Stops an [`IdleTimer`] until dropped.
 pub(crate) struct TimerPause<'a> {
     timer: &'a IdleTimer,
-    since: Instant,
+    paused_at: Instant,
 }
 
 impl HalfOpen {
@@ -189,7 +189,7 @@ impl IdleTimer {
         self.update(|entry, _| entry.is_paused = true);
         TimerPause {
             timer: self,
-            since: Instant::now(),
+            paused_at: Instant::now(),
         }
     }
 
@@ -206,7 +206,7 @@ impl Drop for TimerPause<'_> {
     fn drop(&mut self) {
         self.timer.update(|entry, _| {
             entry.is_paused = false;
-            entry.idle_since += self.since.elapsed();
+            entry.idle_since += self.paused_at.elapsed();
         });
     }
 }

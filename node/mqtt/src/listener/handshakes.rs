@@ -33,8 +33,8 @@ struct PendingConnection<G> {
     listener: ListenerId,
     transport: Transport,
     address: SocketAddr,
-    /// See [`Peer::target`].
-    target: Option<SocketAddr>,
+    /// See [`Peer::server_address`].
+    server_address: Option<SocketAddr>,
     context: Arc<ServerContext<G>>,
     half_open: HalfOpenSlot,
     handshake_guard: Opening<G>,
@@ -72,9 +72,9 @@ impl<G: Admission> AcceptLoop<G> {
         };
         // Acknowledgments are small and latency sensitive. A dead socket fails on the next read.
         let _is_set = socket.stream.set_nodelay(true);
-        let target = socket.stream.local_addr().ok();
-        pending.target =
-            target.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
+        let server_address = socket.stream.local_addr().ok();
+        pending.server_address = server_address
+            .map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
         self.start(socket.stream, pending, socket.permit);
     }
 
@@ -99,7 +99,7 @@ impl<G: Admission> AcceptLoop<G> {
             listener: self.config.id.clone(),
             transport,
             address,
-            target: None,
+            server_address: None,
             context: Arc::clone(context),
             half_open,
             handshake_guard: Opening::new(Arc::clone(context), transport),
@@ -199,16 +199,16 @@ impl<G: Admission> PendingConnection<G> {
         match header {
             Ok(Ok(Header::Proxied { source, target })) => {
                 self.address = source;
-                self.target = Some(target);
+                self.server_address = Some(target);
                 if self.half_open.move_to(source.ip()).is_none() {
-                    return self.refused(Refusal::HalfOpenLimit, &TOO_MANY);
+                    return self.reject_connection(Refusal::HalfOpenLimit, &TOO_MANY);
                 }
             },
             // Do not use the load balancer's address, which may have more permissions.
             Ok(Ok(Header::Unknown)) => self.address = SocketAddr::new(UNKNOWN_ADDRESS, 0),
             Ok(Ok(Header::Local)) => {},
-            Ok(Err(error)) => return self.refused(Refusal::ProxyHeader, &error),
-            Err(elapsed) => return self.refused(Refusal::Timeout, &elapsed),
+            Ok(Err(error)) => return self.reject_connection(Refusal::ProxyHeader, &error),
+            Err(elapsed) => return self.reject_connection(Refusal::Timeout, &elapsed),
         }
         Some((stream, self))
     }
@@ -236,10 +236,16 @@ impl<G: Admission> PendingConnection<G> {
                 idle_timer.restart();
                 Some((stream, self))
             },
-            Err(error @ HandshakeError::Timeout) => self.refused(Refusal::Timeout, &error),
-            Err(error @ HandshakeError::Overloaded) => self.refused(Refusal::QueueTimeout, &error),
-            Err(error @ HandshakeError::Abandoned) => self.refused(Refusal::Abandoned, &error),
-            Err(error) => self.refused(Refusal::TlsHandshake, &error),
+            Err(error @ HandshakeError::Timeout) => {
+                self.reject_connection(Refusal::Timeout, &error)
+            },
+            Err(error @ HandshakeError::Overloaded) => {
+                self.reject_connection(Refusal::QueueTimeout, &error)
+            },
+            Err(error @ HandshakeError::Abandoned) => {
+                self.reject_connection(Refusal::Abandoned, &error)
+            },
+            Err(error) => self.reject_connection(Refusal::TlsHandshake, &error),
         }
     }
 
@@ -267,8 +273,8 @@ impl<G: Admission> PendingConnection<G> {
                 }
                 Some((stream, self))
             },
-            Err(error @ UpgradeError::Timeout) => self.refused(Refusal::Timeout, &error),
-            Err(error) => self.refused(Refusal::WebSocketHandshake, &error),
+            Err(error @ UpgradeError::Timeout) => self.reject_connection(Refusal::Timeout, &error),
+            Err(error) => self.reject_connection(Refusal::WebSocketHandshake, &error),
         }
     }
 
@@ -281,7 +287,7 @@ impl<G: Admission> PendingConnection<G> {
             listener,
             transport,
             address,
-            target,
+            server_address,
             context,
             half_open,
             handshake_guard,
@@ -290,7 +296,7 @@ impl<G: Admission> PendingConnection<G> {
 
         let peer = Peer {
             address,
-            target,
+            server_address,
             listener,
             transport,
             certificates,
@@ -309,10 +315,10 @@ impl<G: Admission> PendingConnection<G> {
             done = step => return Some(done),
             _ = &mut self.half_open.evicted => {},
         }
-        self.refused(Refusal::HalfOpenEvicted, &"within a handshake")
+        self.reject_connection(Refusal::HalfOpenEvicted, &"within a handshake")
     }
 
-    fn refused<T>(&self, reason: Refusal, detail: &dyn fmt::Display) -> Option<T> {
+    fn reject_connection<T>(&self, reason: Refusal, detail: &dyn fmt::Display) -> Option<T> {
         self.context
             .record_refusal(reason, self.address.ip(), detail);
         None

@@ -143,7 +143,7 @@ impl<G: Admission> Listeners<G> {
         self.start_loop(config.clone(), acceptor, AcceptLoop::admit_stream);
 
         let additional = connections_max.saturating_sub(self.context.limits.connections_max);
-        self.context.connections.add_permits(additional);
+        self.context.connection_permits.add_permits(additional);
         self.address(listener)
     }
 
@@ -204,7 +204,7 @@ pub async fn serve_stream(
     peer: Peer,
     context: Arc<ServerContext<BrokerAdmission>>,
 ) {
-    let permit = Arc::clone(&context.connections).try_acquire_owned();
+    let permit = Arc::clone(&context.connection_permits).try_acquire_owned();
     let half_open = context.half_open.admit(Some(peer.address.ip()));
     if let (Ok(permit), Some(half_open)) = (permit, half_open) {
         ConnectionTask::new(Box::pin(open(stream, peer, context, half_open)), permit).await;

@@ -126,14 +126,14 @@ impl<T> AcceptQueue<T> {
     fn pop_older_than(&mut self, age: Duration) -> Option<T> {
         let (_, socket) = self
             .sockets
-            .pop_front_if(|(since, _)| since.elapsed() >= age)?;
+            .pop_front_if(|(arrived_at, _)| arrived_at.elapsed() >= age)?;
         Some(socket)
     }
 
     fn longest_wait(&self) -> Duration {
         self.sockets
             .front()
-            .map_or(Duration::ZERO, |(since, _)| since.elapsed())
+            .map_or(Duration::ZERO, |(arrived_at, _)| arrived_at.elapsed())
     }
 }
 

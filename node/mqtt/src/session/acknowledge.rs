@@ -32,7 +32,7 @@ impl Session {
         match self.acknowledge(|outbound| outbound.receive(id))? {
             AckEffect::Received(sequence) => {
                 let commit = if self.mailbox.is_proxy() {
-                    self.broker
+                    self.connections
                         .persist_pubrec(&self.mailbox, self.epoch, sequence)
                 } else {
                     Pending::Ready(Outcome::Done)
@@ -40,12 +40,12 @@ impl Session {
                 self.reply(AckKind::PubRel(id, sequence), commit, out)
             },
             AckEffect::Duplicate | AckEffect::Finished(_) => {
-                self.reply_with(Packet::PubRel(Ack::new(id, ReasonCode::Success)), out);
+                self.reply_with_packet(Packet::PubRel(Ack::new(id, ReasonCode::Success)), out);
                 Ok(())
             },
             AckEffect::Unknown => {
                 let unknown = Ack::new(id, ReasonCode::PacketIdentifierNotFound);
-                self.reply_with(Packet::PubRel(unknown), out);
+                self.reply_with_packet(Packet::PubRel(unknown), out);
                 Ok(())
             },
         }
@@ -72,12 +72,12 @@ impl Session {
         self.mailbox.update_busy(&state);
         drop(state);
 
-        self.broker.routing.release_backups(backups);
+        self.connections.routing.release_backups(backups);
         if let AckEffect::Finished(sequence) = effect
             && self.mailbox.is_proxy()
         {
-            self.broker
-                .acknowledged(&self.mailbox, self.epoch, sequence);
+            self.connections
+                .forward_ack(&self.mailbox, self.epoch, sequence);
         }
         Ok(effect)
     }

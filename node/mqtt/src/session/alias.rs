@@ -33,19 +33,19 @@ impl Aliases {
     }
 
     /// Chooses the form of a topic for a client that accepts aliases up to `max`.
-    pub(super) fn name(&self, topic: &str, max: u16) -> Naming {
+    pub(super) fn name(&self, topic: &str, alias_max: u16) -> Naming {
         if let Some(alias) = self.outbound.get(topic) {
             return Naming::Known(*alias);
         }
         let next = u16::try_from(self.outbound.len() + 1).unwrap_or(u16::MAX);
         match NonZeroU16::new(next) {
-            Some(alias) if next <= max => Naming::Introduce(alias),
+            Some(alias) if next <= alias_max => Naming::Introduce(alias),
             _ => Naming::Full,
         }
     }
 
     /// Records that an alias was sent with its topic.
-    pub(super) fn introduced(&mut self, topic: &str, alias: NonZeroU16) {
+    pub(super) fn insert_outbound(&mut self, topic: &str, alias: NonZeroU16) {
         self.outbound.insert(Box::from(topic), alias);
     }
 }

@@ -17,7 +17,7 @@ impl Session {
     /// See [`Broker::invalidate`](crate::broker::Broker::invalidate).
     pub(crate) fn set_dependencies(&mut self, dependencies: Vec<u64>) {
         self.membership = (!dependencies.is_empty())
-            .then(|| Box::new(self.broker.cohorts.join(&self.mailbox, dependencies)));
+            .then(|| Box::new(self.connections.cohorts.join(&self.mailbox, dependencies)));
     }
 
     /// Returns `None` after a takeover.
@@ -31,12 +31,12 @@ impl Session {
             state.policy = Some(Arc::clone(&policy));
         }
         self.policy = policy;
-        self.broker.send_policy(&self.mailbox, self.epoch);
+        self.connections.send_policy(&self.mailbox, self.epoch);
     }
 
     /// Shortens the lifetime of the credentials. Never extends it.
     pub(crate) fn expire_by(&mut self, expires_at: Timestamp) {
-        let clock = &self.broker.common.clock;
+        let clock = &self.connections.common.clock;
         let expires_at = clock.tick() + expires_at.since(clock.wall());
         self.authorized_until = self.authorized_until.min(expires_at);
     }

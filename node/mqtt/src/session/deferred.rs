@@ -140,21 +140,25 @@ impl Session {
         let is_confirmed = self.held_publish.is_some() && !self.is_holding();
         let clears_retained = publish.retain && publish.payload.is_empty();
 
-        let wait: BoxFuture<'static, _> = if !clears_retained
-            && self.broker.config().shedder.rejects(Load::Messages)
-        {
-            if !must_wait {
-                return self.reject_for_now(publish, SHED, out);
-            }
-            Box::pin(wait_for_memory(Arc::clone(&self.broker)).map(WaitResult::Node))
-        } else if let Some(lease) = self.broker.common.expired_lease().filter(|_| !is_confirmed) {
-            Box::pin(confirm(lease, must_wait).map(WaitResult::Node))
-        } else {
-            return match admission {
-                Some(admission) => self.on_publish(publish, admission, out),
-                None => self.admit_or_hold(publish, out),
+        let wait: BoxFuture<'static, _> =
+            if !clears_retained && self.connections.config().shedder.rejects(Load::Messages) {
+                if !must_wait {
+                    return self.reject_for_now(publish, SHED, out);
+                }
+                Box::pin(wait_for_memory(Arc::clone(&self.connections)).map(WaitResult::Node))
+            } else if let Some(lease) = self
+                .connections
+                .common
+                .expired_lease()
+                .filter(|_| !is_confirmed)
+            {
+                Box::pin(confirm_lease(lease, must_wait).map(WaitResult::Node))
+            } else {
+                return match admission {
+                    Some(admission) => self.on_publish(publish, admission, out),
+                    None => self.admit_or_hold(publish, out),
+                };
             };
-        };
 
         self.hold(publish, wait, None);
         Ok(())
@@ -170,7 +174,7 @@ impl Session {
         if self.mailbox.is_proxy()
             && publish.topic.starts_with('$')
             && let Some(subscribe) = self
-                .unfinished(|kind| matches!(kind, AckKind::SubAck(_)))
+                .unfinished_effects(|kind| matches!(kind, AckKind::SubAck(_)))
                 .pop()
         {
             let wait = subscribe.outcome().map(|_| WaitResult::Subscribed);
@@ -179,7 +183,7 @@ impl Session {
         }
 
         let waited = Duration::from_millis(self.shadow_wait_ms.into());
-        let decision = match self.broker.admit(self.client(), &publish, waited) {
+        let decision = match self.connections.admit(self.client(), &publish, waited) {
             PublishTurn::Now(admission) => return self.on_publish(publish, admission, out),
             PublishTurn::Later(decision) => decision,
         };
@@ -308,7 +312,7 @@ impl Session {
     }
 }
 
-async fn confirm(lease: Arc<dyn CatalogLease>, must_wait: bool) -> Result<(), RequestError> {
+async fn confirm_lease(lease: Arc<dyn CatalogLease>, must_wait: bool) -> Result<(), RequestError> {
     let started_at = Instant::now();
     while !lease.confirm().await {
         if !must_wait || started_at.elapsed() >= RETRY_TIMEOUT {
@@ -319,9 +323,9 @@ async fn confirm(lease: Arc<dyn CatalogLease>, must_wait: bool) -> Result<(), Re
     Ok(())
 }
 
-async fn wait_for_memory(broker: Arc<Connections>) -> Result<(), RequestError> {
+async fn wait_for_memory(connections: Arc<Connections>) -> Result<(), RequestError> {
     let started_at = Instant::now();
-    while broker.config().shedder.is_shedding(Load::Messages) {
+    while connections.config().shedder.is_shedding(Load::Messages) {
         if started_at.elapsed() >= RETRY_TIMEOUT {
             return Err(SHED);
         }
@@ -329,8 +333,8 @@ async fn wait_for_memory(broker: Arc<Connections>) -> Result<(), RequestError> {
     }
 
     // The end of any wait counts as a confirmation of the catalog.
-    match broker.common.expired_lease() {
-        Some(lease) => confirm(lease, true).await,
+    match connections.common.expired_lease() {
+        Some(lease) => confirm_lease(lease, true).await,
         None => Ok(()),
     }
 }

@@ -62,7 +62,7 @@ impl Session {
             let backups = outbound.take_returned();
             self.mailbox.update_busy(&state);
             drop(state);
-            self.broker.routing.release_backups(backups);
+            self.connections.routing.release_backups(backups);
             return Ok(Next::Message(next, was_sent));
         }
 
@@ -78,7 +78,7 @@ impl Session {
     /// reading.
     fn refill(&self) -> bool {
         if !self.mailbox.is_proxy() {
-            return self.broker.sessions.refill(&self.mailbox, self.epoch);
+            return self.connections.sessions.refill(&self.mailbox, self.epoch);
         }
 
         let session_mailbox = {
@@ -95,16 +95,19 @@ impl Session {
             return false;
         };
 
-        let has_more = self.broker.sessions.refill(&session_mailbox, self.epoch);
+        let has_more = self
+            .connections
+            .sessions
+            .refill(&session_mailbox, self.epoch);
         if has_more {
-            self.broker.sessions.feed(&session_mailbox);
+            self.connections.sessions.feed(&session_mailbox);
         }
         has_more
     }
 
     fn send(&mut self, queued: &Queued, dup: bool, out: &mut Outgoing) -> Result<(), Close> {
         let message = queued.message.as_ref();
-        let now = self.broker.common.current_moment();
+        let now = self.connections.common.current_moment();
         // A message whose delivery has started is resent even after its expiry (MQTT-3.3.2-5).
         let is_expired = !dup && now.has_expired(message);
         if is_expired {
@@ -121,7 +124,7 @@ impl Session {
         {
             return self.finish_unsent(queued);
         }
-        let Some(message) = self.broker.common.extensions.for_delivery(message) else {
+        let Some(message) = self.connections.common.extensions.for_delivery(message) else {
             return self.skip(queued, metrics::DropReason::Withdrawn);
         };
 
@@ -151,10 +154,10 @@ impl Session {
         if let Naming::Introduce(alias) = alias_usage {
             self.aliases
                 .get_or_insert_default()
-                .introduced(&message.topic, alias);
+                .insert_outbound(&message.topic, alias);
         }
 
-        self.broker.meters().sent(queued.qos);
+        self.connections.meters().sent(queued.qos);
         self.trace(|| {
             TraceInput::message(
                 TraceEvent::Deliver,
@@ -179,7 +182,7 @@ impl Session {
         };
         share.backup = None;
         self.finish_unsent(queued)?;
-        self.broker.sessions.redistribute(vec![redelivery]);
+        self.connections.sessions.redistribute(vec![redelivery]);
         Ok(())
     }
 
@@ -212,12 +215,12 @@ impl Session {
             (effect, backups)
         };
 
-        self.broker.routing.release_backups(backups);
+        self.connections.routing.release_backups(backups);
         if let AckEffect::Finished(sequence) = effect
             && self.mailbox.is_proxy()
         {
-            self.broker
-                .acknowledged(&self.mailbox, self.epoch, sequence);
+            self.connections
+                .forward_ack(&self.mailbox, self.epoch, sequence);
         }
         Ok(())
     }

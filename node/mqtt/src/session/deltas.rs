@@ -8,7 +8,7 @@ use std::time::Duration;
 use umbel_actors::Missed;
 use umbel_core::{ids::ClientId, message::Message, shadow::ShadowKind, time::Timestamp};
 
-use crate::broker::resend::source_of;
+use crate::broker::resend::resend_source;
 
 /// Shadows tracked per connection. The one with the oldest delta is forgotten first.
 const SHADOWS_MAX: usize = 64;
@@ -29,7 +29,7 @@ pub(super) struct Delta {
 impl Delta {
     /// Returns `None` unless the message is a delta of the client's own device.
     pub(super) fn parse(client: &ClientId, message: &Message) -> Option<Self> {
-        let (device, Missed::Delta(shadow)) = source_of(message)? else {
+        let (device, Missed::Delta(shadow)) = resend_source(message)? else {
             return None;
         };
         if device.as_str() != client.as_str() {
@@ -37,7 +37,7 @@ impl Delta {
         }
         Some(Self {
             shadow,
-            version: version_of(&message.payload)?,
+            version: parse_delta_version(&message.payload)?,
             published_at: message.received_at,
             may_repeat: false,
         })
@@ -73,7 +73,7 @@ impl SentDeltas {
 
 /// Reads the version without parsing the state. It is the first field of the delta of an update, and
 /// the last field of a rebuilt delta.
-fn version_of(payload: &[u8]) -> Option<u64> {
+fn parse_delta_version(payload: &[u8]) -> Option<u64> {
     let fields = payload.strip_prefix(b"{")?.strip_suffix(b"}")?;
     let mut fields = fields.split(|byte| *byte == b',');
     let mut outer = [fields.next(), fields.next_back()].into_iter().flatten();

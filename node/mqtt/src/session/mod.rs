@@ -56,7 +56,7 @@ use crate::{
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Session {
-    broker: Arc<Connections>,
+    connections: Arc<Connections>,
     mailbox: Arc<Mailbox>,
     epoch: SessionEpoch,
     policy: Arc<Compiled>,
@@ -107,7 +107,7 @@ struct DisconnectOptions {
 }
 
 pub(crate) struct SessionParts {
-    pub(crate) broker: Arc<Connections>,
+    pub(crate) connections: Arc<Connections>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) epoch: SessionEpoch,
     pub(crate) policy: Arc<Compiled>,
@@ -123,7 +123,7 @@ pub(crate) struct SessionParts {
 impl Session {
     pub(crate) fn new(parts: SessionParts) -> Self {
         Self {
-            broker: parts.broker,
+            connections: parts.connections,
             mailbox: parts.mailbox,
             epoch: parts.epoch,
             policy: parts.policy,
@@ -179,14 +179,15 @@ impl Session {
         !self.is_holding()
             && (self.congestion_window.has_capacity() && !self.has_retry_backlog()
                 || self.is_finishing)
-            && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
+            && self.replies.len()
+                < usize::from(self.connections.config().receive_maximum.max(1)) * 2
     }
 
     /// Handles a client packet.
     pub fn handle(&mut self, packet: Packet, now: Tick, out: &mut Outgoing) -> Result<(), Close> {
         self.activity.touch(now);
         self.check_current()?;
-        self.broker
+        self.connections
             .common
             .tracer
             .record_packet(self.client(), &packet);
@@ -242,7 +243,7 @@ impl Session {
     pub async fn close(mut self, close: Close) {
         if matches!(close.cause, CloseCause::Refused | CloseCause::Abandoned) {
             let report = self
-                .broker
+                .connections
                 .common
                 .fleet()
                 .map(|fleet| fleet.abandon_connect(self.client().clone(), self.epoch));
@@ -268,12 +269,12 @@ impl Session {
         });
 
         let catch_up_signal = self.mailbox.lock().catch_up_signal.take();
-        let is_current = self.broker.disconnect(&self.mailbox, self.epoch);
+        let is_current = self.connections.disconnect(&self.mailbox, self.epoch);
         if !is_current {
             return None; // the fleet knows: it opened the newer one, or ended the session
         }
         if close.is_fault() && !self.is_reason_recorded {
-            self.broker
+            self.connections
                 .common
                 .connection_failed(self.client(), close.cause.label());
         }
@@ -283,10 +284,10 @@ impl Session {
         // This covers drains, shutdowns, and failed connects in a cluster.
         let expects_reconnect =
             matches!(close.cause, CloseCause::Moved | CloseCause::ServerShutdown)
-                || (close.cause == CloseCause::Refused && !self.broker.common.is_standalone());
+                || (close.cause == CloseCause::Refused && !self.connections.common.is_standalone());
         if expects_reconnect {
             return Some(report_disconnect(
-                self.broker.fleet_moved(client, self.epoch),
+                self.connections.report_move_to_fleet(client, self.epoch),
                 catch_up_signal,
             ));
         }
@@ -308,14 +309,14 @@ impl Session {
             with_will,
         };
         Some(report_disconnect(
-            self.broker.fleet_disconnect(client, self.epoch, end),
+            self.connections.fleet_disconnect(client, self.epoch, end),
             catch_up_signal,
         ))
     }
 
     /// Records an event if the client is traced.
     fn trace<'a>(&self, input: impl FnOnce() -> TraceInput<'a>) {
-        self.broker
+        self.connections
             .common
             .tracer
             .record(self.client().as_str(), input);
@@ -329,7 +330,7 @@ impl Session {
             topic,
             detail,
         };
-        self.broker.common.rejected(self.client(), rejection);
+        self.connections.common.rejected(self.client(), rejection);
     }
 
     /// Fails if a newer connection has taken over.
@@ -410,7 +411,7 @@ impl Session {
             return Close::protocol_error();
         }
 
-        let expiry_max = self.broker.expiry_max();
+        let expiry_max = self.connections.expiry_max();
         self.disconnect_options.expiry = disconnect
             .session_expiry
             .map(|expiry| expiry.min(expiry_max));
@@ -424,7 +425,7 @@ impl Session {
 
     /// Returns the server that a drained client should use.
     pub(crate) fn server_reference(&self) -> Option<String> {
-        self.broker.server_reference(self.client())
+        self.connections.server_reference(self.client())
     }
 
     const fn speaks_v5(&self) -> bool {
@@ -481,7 +482,7 @@ fn send_packet(packet: &Packet, out: &mut Outgoing) {
 }
 
 /// Describes a topic or filter error.
-const fn detail_of(error: TopicError) -> &'static str {
+const fn topic_error_detail(error: TopicError) -> &'static str {
     match error {
         TopicError::TooLong { .. } => "longer than mqtt.topic_bytes_max",
         TopicError::TooDeep { .. } => "deeper than mqtt.topic_levels_max",

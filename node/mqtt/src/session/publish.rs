@@ -11,7 +11,7 @@ use umbel_core::{
     topic::{allows_retained, check_name, is_bridge_state},
 };
 
-use super::{RequestError, Session, detail_of, reply::AckKind};
+use super::{RequestError, Session, reply::AckKind, topic_error_detail};
 use crate::{
     broker::{Connections, Inbound, Outcome, Pending, Ticket, metrics},
     close::{Close, CloseCause},
@@ -28,8 +28,8 @@ impl Session {
         admission: PublishAdmission,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        self.broker.meters().received(publish.qos);
-        if publish.qos > self.broker.config().maximum_qos {
+        self.connections.meters().received(publish.qos);
+        if publish.qos > self.connections.config().maximum_qos {
             return Err(Close::with_reason(
                 ReasonCode::QosNotSupported,
                 CloseCause::ProtocolError,
@@ -50,17 +50,19 @@ impl Session {
                 let message = self.message(publish);
                 let retry = self.retry_mode(&message);
                 let effect =
-                    self.broker
+                    self.connections
                         .accept(message, self.author(), !self.speaks_v5(), admission);
-                self.reply_to(retry, AckKind::PubAck(id), effect, out)
+                self.reply_with_retry(retry, AckKind::PubAck(id), effect, out)
             },
-            (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, admission, out),
+            (Qos::ExactlyOnce, Some(id)) => self.accept_exactly_once(publish, id, admission, out),
             (Qos::AtMostOnce, _) => {
                 // QoS 0 has no acknowledgment, so the work continues in the background.
-                drop(
-                    self.broker
-                        .accept(self.message(publish), self.author(), false, admission),
-                );
+                drop(self.connections.accept(
+                    self.message(publish),
+                    self.author(),
+                    false,
+                    admission,
+                ));
                 Ok(())
             },
             (Qos::AtLeastOnce | Qos::ExactlyOnce, None) => Err(Close::protocol_error()),
@@ -82,7 +84,7 @@ impl Session {
         };
         if !is_known {
             let unknown = Ack::new(id, ReasonCode::PacketIdentifierNotFound);
-            self.reply_with(Packet::PubComp(unknown), out);
+            self.reply_with_packet(Packet::PubComp(unknown), out);
             return Ok(());
         }
 
@@ -90,7 +92,9 @@ impl Session {
             // Delete the row before PUBCOMP. Otherwise, after a crash, the next message with this
             // identifier would count as a duplicate.
             let mailbox = std::sync::Arc::clone(&self.mailbox);
-            let release = self.broker.release_inbound_id(&mailbox, self.epoch, id);
+            let release = self
+                .connections
+                .release_inbound_id(&mailbox, self.epoch, id);
             release.map_outcome(move |outcome| {
                 if outcome.is_done() {
                     mailbox.lock().inbound.remove(&id);
@@ -118,7 +122,7 @@ impl Session {
             return Ok(publish);
         };
 
-        if alias.get() > self.broker.config().topic_alias_max {
+        if alias.get() > self.connections.config().topic_alias_max {
             return Err(invalid());
         }
         if publish.topic.is_empty() {
@@ -165,20 +169,20 @@ impl Session {
     /// Validates and authorizes a message. Returns the error, if any.
     fn check_publish(&self, publish: &Publish) -> Option<RequestError> {
         let topic = publish.topic.as_str();
-        if let Err(error) = check_name(topic, &self.broker.config().topics) {
-            return Some((ReasonCode::TopicNameInvalid, detail_of(error)));
+        if let Err(error) = check_name(topic, &self.connections.config().topics) {
+            return Some((ReasonCode::TopicNameInvalid, topic_error_detail(error)));
         }
 
         let is_bridge = is_bridge_state(self.client().as_str(), topic, &publish.payload);
         if !is_bridge && !self.policy.may_publish(topic, publish.retain) {
-            metrics::refused("publish");
+            metrics::count_denied("publish");
             return Some((
                 ReasonCode::NotAuthorized,
                 "publishing to this topic is not allowed",
             ));
         }
         if publish.retain && !allows_retained(topic) {
-            metrics::refused("retain");
+            metrics::count_denied("retain");
             // T8
             return Some((
                 ReasonCode::NotAuthorized,
@@ -223,7 +227,7 @@ impl Session {
         };
         let detail = AckProperties {
             reason_string: Some(detail.to_owned()),
-            user: Vec::new(),
+            user_properties: Vec::new(),
         };
         let ack = Ack {
             properties: Some(Box::new(detail)),
@@ -235,12 +239,12 @@ impl Session {
         } else {
             Packet::PubRec(ack)
         };
-        self.reply_with(packet, out);
+        self.reply_with_packet(packet, out);
         Ok(())
     }
 
     /// Method A of MQTT 5.0, figure 4.3: the effect first, then the identifier, then PUBREC.
-    fn take_exactly_once(
+    fn accept_exactly_once(
         &mut self,
         publish: Publish,
         id: NonZeroU16,
@@ -250,10 +254,10 @@ impl Session {
         let message = self.message(publish);
         let retry = self.retry_mode(&message);
         let pending = self.begin_exactly_once(id, || {
-            self.broker
+            self.connections
                 .accept(message, self.author(), !self.speaks_v5(), admission)
         })?;
-        self.reply_to(retry, AckKind::PubRec(id), pending, out)
+        self.reply_with_retry(retry, AckKind::PubRec(id), pending, out)
     }
 
     /// Processes a QoS 2 message and records its identifier. PUBREC waits for both.
@@ -277,7 +281,7 @@ impl Session {
         }
 
         let effect = start_effect();
-        self.broker
+        self.connections
             .remember_identifier(&self.mailbox, self.epoch, id, effect, completer);
         Ok(pending)
     }
@@ -287,9 +291,9 @@ impl Session {
     }
 
     fn message(&self, publish: Publish) -> Message {
-        let now = self.broker.common.now();
+        let now = self.connections.common.now();
         // The first release does not support the publisher's epoch.
-        let supports_epoch = self.broker.common.nodes.oldest_release() >= Release::V0_2;
+        let supports_epoch = self.connections.common.nodes.oldest_release() >= Release::V0_2;
         let (expires_at, properties) = match publish.properties {
             Some(properties) => (
                 properties

@@ -70,11 +70,11 @@ impl Session {
         effect: Pending,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        self.reply_to(Retry::Never, kind, effect, out)
+        self.reply_with_retry(Retry::Never, kind, effect, out)
     }
 
     /// As [`Self::reply`], to a message that may have to be tried again.
-    pub(super) fn reply_to(
+    pub(super) fn reply_with_retry(
         &mut self,
         retry: Retry,
         kind: AckKind,
@@ -100,7 +100,7 @@ impl Session {
     }
 
     /// Sends a complete packet after the queued acknowledgments.
-    pub(super) fn reply_with(&mut self, packet: Packet, out: &mut Outgoing) {
+    pub(super) fn reply_with_packet(&mut self, packet: Packet, out: &mut Outgoing) {
         if self.replies.is_empty() {
             send_packet(&packet, out);
         } else {
@@ -162,11 +162,11 @@ impl Session {
         self.is_corked = false;
 
         let packet = match kind {
-            AckKind::PubAck(id) => Packet::PubAck(Ack::new(id, self.reason_of(outcome)?)),
-            AckKind::PubRec(id) => Packet::PubRec(Ack::new(id, self.reason_of(outcome)?)),
+            AckKind::PubAck(id) => Packet::PubAck(Ack::new(id, self.publish_ack_reason(outcome)?)),
+            AckKind::PubRec(id) => Packet::PubRec(Ack::new(id, self.publish_ack_reason(outcome)?)),
             AckKind::PubRel(id, sequence) => {
                 if !outcome.is_done() {
-                    return Err(cannot_store(outcome)); // PUBREC comes again on the next connection
+                    return Err(storage_failure_close(outcome)); // PUBREC comes again on the next connection
                 }
                 if let Some(outbound) = self.state()?.outbound_if_any() {
                     outbound.release(sequence);
@@ -175,7 +175,7 @@ impl Session {
             },
             AckKind::PubComp(id) => {
                 if !outcome.is_done() {
-                    return Err(cannot_store(outcome)); // PUBREL comes again on the next connection
+                    return Err(storage_failure_close(outcome)); // PUBREL comes again on the next connection
                 }
                 Packet::PubComp(Ack::new(id, ReasonCode::Success))
             },
@@ -184,7 +184,7 @@ impl Session {
             },
             AckKind::UnsubAck(mut ack, existed) => {
                 if !outcome.is_done() && !self.speaks_v5() {
-                    return Err(cannot_store(outcome)); // An MQTT 3.1.1 UNSUBACK cannot report a failure.
+                    return Err(storage_failure_close(outcome)); // An MQTT 3.1.1 UNSUBACK cannot report a failure.
                 }
                 apply_filter_results(&mut ack, existed.get(), ReasonCode::NoSubscriptionExisted);
                 let failure =
@@ -235,7 +235,7 @@ impl Session {
 
     /// Returns the reason code for PUBACK or PUBREC. MQTT 3.x cannot report a failure, so the
     /// connection is closed and the client resends the message.
-    fn reason_of(&mut self, outcome: Outcome) -> Result<ReasonCode, Close> {
+    fn publish_ack_reason(&mut self, outcome: Outcome) -> Result<ReasonCode, Close> {
         if let Some(reason) = failure_reason_code(outcome) {
             let detail = match outcome {
                 Outcome::QuotaExceeded => "a quota of retained or queued messages is exceeded",
@@ -249,10 +249,10 @@ impl Session {
         }
 
         if !outcome.is_done() && !self.speaks_v5() {
-            return Err(cannot_store(outcome));
+            return Err(storage_failure_close(outcome));
         }
         Ok(publish_reason_code(outcome, || {
-            self.broker.routing.sees_all_subscriptions()
+            self.connections.routing.sees_all_subscriptions()
         }))
     }
 }
@@ -299,7 +299,7 @@ const fn failure_reason_code(outcome: Outcome) -> Option<ReasonCode> {
     }
 }
 
-fn cannot_store(outcome: Outcome) -> Close {
+fn storage_failure_close(outcome: Outcome) -> Close {
     match outcome {
         Outcome::QuotaExceeded | Outcome::TooLarge => {
             Close::with_reason(ReasonCode::QuotaExceeded, CloseCause::QuotaExceeded)

@@ -124,7 +124,7 @@ impl Session {
             return false;
         }
 
-        let backpressure = Arc::clone(&self.broker.backpressure);
+        let backpressure = Arc::clone(&self.connections.backpressure);
         let retry_state = self.retry_state.get_or_insert_with(|| {
             Box::new(RetryState {
                 started_at: attempted_at,
@@ -199,7 +199,7 @@ impl Session {
             };
             let (message, attempted_at) = &mut **attempt;
             let context = RetryContext {
-                common: &self.broker.common,
+                common: &self.connections.common,
                 message,
                 author: self.author(),
             };
@@ -224,7 +224,7 @@ impl Session {
             if writes_state {
                 overwritten.insert(context.message.topic.clone());
             } else if overwritten.contains(&context.message.topic) {
-                let rewritten = self.broker.routing.rewrite_state(context);
+                let rewritten = self.connections.routing.rewrite_state(context);
                 reply.effect = reply.effect.clone().and(rewritten);
             }
         }

@@ -3,8 +3,9 @@
 use umbel_core::topic::Filter;
 
 use super::{
-    RequestError, Session, detail_of,
+    RequestError, Session,
     reply::{AckKind, Subscribing},
+    topic_error_detail,
 };
 use crate::{
     broker::{NewSubscription, Options, Pending, metrics},
@@ -42,15 +43,16 @@ impl Session {
         }
 
         if granted.iter().any(|entry| entry.filter.group().is_some()) {
-            self.broker.mark_group_member(&self.mailbox, self.epoch);
+            self.connections
+                .mark_group_member(&self.mailbox, self.epoch);
         }
         if let Some(deltas) = &mut self.deltas {
             deltas.allow_repeats();
         }
 
-        let prerequisites = self.unfinished(|kind| matches!(kind, AckKind::UnsubAck(..)));
+        let prerequisites = self.unfinished_effects(|kind| matches!(kind, AckKind::UnsubAck(..)));
         let (filter_results, commit) = self
-            .broker
+            .connections
             .subscribe(&self.mailbox, self.epoch, &granted, prerequisites)
             .ok_or_else(super::taken_over)?;
 
@@ -77,13 +79,13 @@ impl Session {
         let filters: Vec<_> = unsubscribe
             .filters
             .iter()
-            .map(|text| Filter::parse(text, &self.broker.config().topics).ok())
+            .map(|text| Filter::parse(text, &self.connections.config().topics).ok())
             .collect();
         let valid: Vec<_> = filters.iter().flatten().cloned().collect();
 
-        let prerequisites = self.unfinished(|kind| matches!(kind, AckKind::SubAck(_)));
+        let prerequisites = self.unfinished_effects(|kind| matches!(kind, AckKind::SubAck(_)));
         let (existed, commit) = self
-            .broker
+            .connections
             .unsubscribe(&self.mailbox, self.epoch, &valid, prerequisites)
             .ok_or_else(super::taken_over)?;
 
@@ -101,7 +103,7 @@ impl Session {
 
     /// Returns the unfinished requests of a kind. SUBSCRIBE and UNSUBSCRIBE wait for each other, or
     /// the retry of an earlier one could undo a later one.
-    pub(super) fn unfinished(&self, is_kind: fn(&AckKind) -> bool) -> Vec<Pending> {
+    pub(super) fn unfinished_effects(&self, is_kind: fn(&AckKind) -> bool) -> Vec<Pending> {
         let replies = self
             .replies
             .iter()
@@ -114,16 +116,21 @@ impl Session {
         &self,
         requested: &Subscription,
     ) -> Result<Result<Filter, RequestError>, Close> {
-        let filter = match Filter::parse(&requested.filter, &self.broker.config().topics) {
+        let filter = match Filter::parse(&requested.filter, &self.connections.config().topics) {
             Ok(filter) => filter,
-            Err(error) => return Ok(Err((ReasonCode::TopicFilterInvalid, detail_of(error)))),
+            Err(error) => {
+                return Ok(Err((
+                    ReasonCode::TopicFilterInvalid,
+                    topic_error_detail(error),
+                )));
+            },
         };
 
         if filter.group().is_some() && requested.options.no_local {
             return Err(Close::protocol_error()); // MQTT-3.8.3-4
         }
         if !self.policy.may_subscribe(&filter) {
-            metrics::refused("subscribe");
+            metrics::count_denied("subscribe");
             return Ok(Err((
                 ReasonCode::NotAuthorized,
                 "the policy does not allow this filter",
@@ -141,7 +148,10 @@ impl Session {
         // shared subscriptions get no retained messages (MQTT 5.0, 4.8.2)
         let is_shared = filter.group().is_some();
         let options = Options {
-            qos: requested.options.qos.min(self.broker.config().maximum_qos),
+            qos: requested
+                .options
+                .qos
+                .min(self.connections.config().maximum_qos),
             no_local: requested.options.no_local || self.is_bridge && !is_shared,
             retain_as_published: requested.options.retain_as_published || self.is_bridge,
             id,
@@ -149,7 +159,7 @@ impl Session {
 
         NewSubscription {
             options,
-            retained_if_known: requested.options.retain_handling == RetainHandling::Send
+            retained_if_existing: requested.options.retain_handling == RetainHandling::Send
                 && !is_shared,
             retained_if_new: requested.options.retain_handling != RetainHandling::Never
                 && !is_shared,

@@ -39,7 +39,7 @@ fn path(path: &str) -> String {
     } else {
         ""
     };
-    encoded(
+    percent_encode_bytes(
         format!("/{}{trailing_slash}", parts.join("/")).as_bytes(),
         b"/",
     )
@@ -50,7 +50,10 @@ fn query(query: &str) -> String {
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     let pairs = pairs.map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (encoded(&decoded(name), b""), encoded(&decoded(value), b""))
+        (
+            percent_encode_bytes(&percent_decode_bytes(name), b""),
+            percent_encode_bytes(&percent_decode_bytes(value), b""),
+        )
     });
     let mut pairs: Vec<_> = pairs.collect();
     pairs.sort_unstable();
@@ -79,15 +82,15 @@ fn values(request: &Parts, name: &str) -> String {
 
 /// Encodes all but the unreserved characters of RFC 3986.
 pub fn percent_encode(text: &str) -> String {
-    encoded(text.as_bytes(), b"")
+    percent_encode_bytes(text.as_bytes(), b"")
 }
 
 /// Decodes `%XX`, and leaves `+` as it is.
 pub fn percent_decode(text: &str) -> String {
-    String::from_utf8_lossy(&decoded(text)).into_owned()
+    String::from_utf8_lossy(&percent_decode_bytes(text)).into_owned()
 }
 
-fn encoded(bytes: &[u8], unescaped: &[u8]) -> String {
+fn percent_encode_bytes(bytes: &[u8], unescaped: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {
         if byte.is_ascii_alphanumeric() || b"-_.~".contains(byte) || unescaped.contains(byte) {
@@ -99,12 +102,12 @@ fn encoded(bytes: &[u8], unescaped: &[u8]) -> String {
     text
 }
 
-fn decoded(text: &str) -> Vec<u8> {
+fn percent_decode_bytes(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, tail)) = rest.split_first() {
         let escaped = tail.split_first_chunk().filter(|_| *first == b'%');
-        let escaped = escaped.and_then(|(digits, tail)| Some((byte(*digits)?, tail)));
+        let escaped = escaped.and_then(|(digits, tail)| Some((parse_hex_byte(*digits)?, tail)));
         let (next, remaining) = escaped.unwrap_or((*first, tail));
         bytes.push(next);
         rest = remaining;
@@ -112,7 +115,7 @@ fn decoded(text: &str) -> Vec<u8> {
     bytes
 }
 
-fn byte(digits: [u8; 2]) -> Option<u8> {
+fn parse_hex_byte(digits: [u8; 2]) -> Option<u8> {
     let digits = std::str::from_utf8(&digits).ok()?;
     u8::from_str_radix(digits, 16).ok()
 }

@@ -54,7 +54,7 @@ pub struct Signature<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub struct SignatureError(pub String);
 
-fn fault<T>(reason: impl Into<String>) -> Result<T, SignatureError> {
+fn signature_error<T>(reason: impl Into<String>) -> Result<T, SignatureError> {
     Err(SignatureError(reason.into()))
 }
 
@@ -77,25 +77,25 @@ impl<'a> Signature<'a> {
         let credential = part("Credential")?;
         let scope = credential.split_once('/');
         let Some((access_key, scope)) = scope.filter(|(key, _)| !key.is_empty()) else {
-            return fault("`Credential` has no scope");
+            return signature_error("`Credential` has no scope");
         };
 
         let parts: Vec<_> = scope.split('/').collect();
         let [day, region, service, "aws4_request"] = *parts.as_slice() else {
-            return fault("`Credential` must be KEY/DATE/REGION/SERVICE/aws4_request");
+            return signature_error("`Credential` must be KEY/DATE/REGION/SERVICE/aws4_request");
         };
 
         let date = headers.get(DATE).map(HeaderValue::to_str);
         let Some(Ok(date)) = date else {
-            return fault("a signed request must have the header X-Amz-Date");
+            return signature_error("a signed request must have the header X-Amz-Date");
         };
         if date.get(..8) != Some(day) {
-            return fault("`Credential` has a different date than X-Amz-Date");
+            return signature_error("`Credential` has a different date than X-Amz-Date");
         }
 
         let names: Vec<_> = part("SignedHeaders")?.split(';').collect();
         if names.len() > HEADERS_MAX {
-            return fault(format!("more than {HEADERS_MAX} headers are signed"));
+            return signature_error(format!("more than {HEADERS_MAX} headers are signed"));
         }
         Ok(Some(Self {
             access_key,
@@ -114,32 +114,32 @@ impl<'a> Signature<'a> {
 
     /// Checks the timestamp, and that the body and all required headers are signed.
     pub fn check(&self, request: &Parts, now: Timestamp) -> Result<(), SignatureError> {
-        let Some(signed_at) = time(self.date) else {
-            return fault("X-Amz-Date must be like 20270131T120000Z");
+        let Some(signed_at) = parse_amz_date(self.date) else {
+            return signature_error("X-Amz-Date must be like 20270131T120000Z");
         };
         let skew = now.since(signed_at).max(signed_at.since(now));
         if skew > SKEW_MAX {
             let clock = now.rfc3339();
-            return fault(format!(
+            return signature_error(format!(
                 "Signature expired: it is {} s away from the clock of this node, which says {clock}",
                 skew.as_secs()
             ));
         }
 
         if !self.headers.contains(&header::HOST.as_str()) {
-            return fault("the header `host` must be signed");
+            return signature_error("the header `host` must be signed");
         }
         let mut names = request.headers.keys().map(header::HeaderName::as_str);
         let may_be_unsigned = |name: &str| !name.starts_with("x-amz") || name == TRACE;
         if let Some(name) =
             names.find(|name| !may_be_unsigned(name) && !self.headers.contains(name))
         {
-            return fault(format!("the header `{name}` must be signed"));
+            return signature_error(format!("the header `{name}` must be signed"));
         }
 
         let hash = request.headers.get(BODY_HASH);
         if hash.is_some_and(|hash| hash.len() != 64) {
-            return fault("the body must be signed");
+            return signature_error("the body must be signed");
         }
         Ok(())
     }
@@ -234,7 +234,7 @@ impl AccessKey {
     }
 }
 
-fn time(text: &str) -> Option<Timestamp> {
+fn parse_amz_date(text: &str) -> Option<Timestamp> {
     let (day, rest) = text.split_at_checked(8)?;
     let clock = rest.strip_prefix('T')?.strip_suffix('Z')?;
     let pair = |text: &str, from: usize| text.get(from..from + 2).map(str::to_owned);

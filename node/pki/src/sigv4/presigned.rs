@@ -6,8 +6,8 @@ use http::{header, request::Parts};
 use umbel_core::time::Timestamp;
 
 use super::{
-    ALGORITHM, HEADERS_MAX, SKEW_MAX, Signature, SignatureError, decode_hex, fault, percent_decode,
-    time,
+    ALGORITHM, HEADERS_MAX, SKEW_MAX, Signature, SignatureError, decode_hex, parse_amz_date,
+    percent_decode, signature_error,
 };
 
 const SIGNATURE: &str = "X-Amz-Signature";
@@ -61,15 +61,15 @@ impl<'a> PresignedUrl<'a> {
             && is_scope_valid
             && headers.contains(&"host")
             && headers.len() <= HEADERS_MAX;
-        let Some(signed_at) = time(&date).filter(|_| is_complete) else {
-            return fault("the query is not a valid Signature Version 4");
+        let Some(signed_at) = parse_amz_date(&date).filter(|_| is_complete) else {
+            return signature_error("the query is not a valid Signature Version 4");
         };
 
         let lifetime = expires.parse().map_or(SKEW_MAX, |seconds| {
             Duration::from_secs(EXPIRES_SECONDS_MAX.min(seconds))
         });
         if now.since(signed_at) > lifetime || signed_at.since(now) > SKEW_MAX {
-            return fault("the URL has expired, or the client's clock is wrong");
+            return signature_error("the URL has expired, or the client's clock is wrong");
         }
 
         let signature = Signature {
@@ -99,7 +99,7 @@ impl<'a> PresignedUrl<'a> {
                 }
             }
         }
-        fault("the signature does not match")
+        signature_error("the signature does not match")
     }
 
     fn as_signed(&self, host: &str, unsigned: &str) -> Option<Parts> {

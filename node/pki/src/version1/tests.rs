@@ -31,7 +31,7 @@ fn issue(ca: &Signer) -> (CertificateDer<'static>, String) {
     let fields = yasna::parse_der(&signed.content, |all| {
         all.collect_sequence_of(|one| one.read_der())
     });
-    let content = sequence(&fields.unwrap()[1..7].concat());
+    let content = der_sequence(&fields.unwrap()[1..7].concat());
     let signature = ca.issuer().key().sign(&content).unwrap();
     let der = yasna::construct_der(|writer| {
         writer.write_sequence(|all| {

@@ -60,7 +60,7 @@ impl<'a> Grantor<'a> {
         // The record would bring the shared certificate into the caller's scope.
         self.check_common_name(id.as_str())?;
         if Box::pin(has_orphaned_data(self.services, id)).await? {
-            let previous = self.services.devices.deleted(id).await?;
+            let previous = self.services.devices.deleted_attributes(id).await?;
             let previous = previous.map(|attributes| with_attributes(None, &attributes));
             self.check(Grant::ReusedName {
                 previous: previous
@@ -251,7 +251,7 @@ async fn has_orphaned_data(services: &Services, id: &DeviceId) -> Result<bool, S
         let rollouts = catalog.list(Resource::Rollout, None);
         let mentions = rollouts.filter(|(_, resource)| resource.spec.contains(&quoted));
         is_target = mentions
-            .filter_map(|(name, resource)| catalog.rollout_of(name, resource))
+            .filter_map(|(name, resource)| catalog.parse_rollout(name, resource))
             .any(|rollout| rollout.definition.targets.devices.contains(&client));
     });
 
@@ -300,10 +300,10 @@ async fn has_executions(services: &Services, client: &ClientId) -> Result<bool, 
         ExecutionScope::RolloutsOf(client.clone()),
     ] {
         let listing = Listing {
-            of: scope,
+            scope,
             statuses: Vec::new(),
             command: None,
-            among: None,
+            device_query: None,
             after: None,
             limit: 1,
         };

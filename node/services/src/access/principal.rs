@@ -86,7 +86,7 @@ impl Principal {
 
     /// Returns the principal for a bootstrap certificate.
     pub fn with_certificate(common_name: &str) -> Self {
-        let principal = Self::claimed(&format!("bootstrap:{common_name}"));
+        let principal = Self::with_unverified_name(&format!("bootstrap:{common_name}"));
         match DeviceId::parse(common_name) {
             Ok(id) => Self {
                 auth_method: AuthMethod::Certificate(id),
@@ -97,7 +97,7 @@ impl Principal {
     }
 
     /// Returns an unauthenticated principal with a claimed name.
-    pub fn claimed(name: &str) -> Self {
+    pub fn with_unverified_name(name: &str) -> Self {
         Self {
             name: Arc::from(name),
             ..Self::anonymous()

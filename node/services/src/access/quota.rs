@@ -80,7 +80,7 @@ impl Requester {
 }
 
 /// Counts a rejection, and returns its error.
-fn exceeded(quota: Quota, holder: &str, limit: u64) -> ServiceError {
+fn quota_exceeded_error(quota: Quota, holder: &str, limit: u64) -> ServiceError {
     quota_exceeded(quota);
     ServiceError::new(Kind::TooManyRequests).with_detail(quota.message(holder, limit))
 }
@@ -130,7 +130,7 @@ impl Shares {
         };
         let limit = self.limit_of(caller);
         let permit = self.semaphore(name, limit).try_acquire_many_owned(amount);
-        self.granted(name, limit, permit.ok())
+        self.share_from_permit(name, limit, permit.ok())
     }
 
     /// Takes one unit, and waits for it for a few seconds.
@@ -140,7 +140,7 @@ impl Shares {
         };
         let limit = self.limit_of(caller);
         let permit = timeout(QUEUE_TIMEOUT, self.semaphore(name, limit).acquire_owned()).await;
-        self.granted(name, limit, permit.ok().and_then(Result::ok))
+        self.share_from_permit(name, limit, permit.ok().and_then(Result::ok))
     }
 
     fn limit_of(&self, caller: &Requester) -> usize {
@@ -151,13 +151,13 @@ impl Shares {
         }
     }
 
-    fn granted(
+    fn share_from_permit(
         &self,
         name: &str,
         limit: usize,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Share, ServiceError> {
-        let permit = permit.ok_or_else(|| exceeded(self.quota, name, limit as u64))?;
+        let permit = permit.ok_or_else(|| quota_exceeded_error(self.quota, name, limit as u64))?;
         Ok(Share {
             _permit: Some(Arc::new(permit)),
         })
@@ -181,9 +181,9 @@ impl Shares {
 #[derive(Debug)]
 pub struct Pool {
     pub shares: Shares,
-    shared: Arc<Semaphore>,
-    administrators: Arc<Semaphore>,
-    logins: Arc<Semaphore>,
+    general_permits: Arc<Semaphore>,
+    admin_permits: Arc<Semaphore>,
+    login_permits: Arc<Semaphore>,
     /// The error message when the whole pool is in use.
     exhausted_message: &'static str,
 }
@@ -206,9 +206,9 @@ impl Pool {
         let semaphore = |size: usize| Arc::new(Semaphore::new(size.min(Semaphore::MAX_PERMITS)));
         Self {
             shares,
-            shared: semaphore(size),
-            administrators: semaphore(reserved),
-            logins: semaphore(reserved),
+            general_permits: semaphore(size),
+            admin_permits: semaphore(reserved),
+            login_permits: semaphore(reserved),
             exhausted_message,
         }
     }
@@ -227,11 +227,11 @@ impl Pool {
     ) -> Result<Permit, ServiceError> {
         let reserve = match caller.reserve {
             Reserve::None => None,
-            Reserve::Administrators => Some(&self.administrators),
-            Reserve::Logins => Some(&self.logins),
+            Reserve::Administrators => Some(&self.admin_permits),
+            Reserve::Logins => Some(&self.login_permits),
         };
 
-        let mut semaphores = std::iter::once(&self.shared).chain(reserve);
+        let mut semaphores = std::iter::once(&self.general_permits).chain(reserve);
         let permit = semaphores
             .find_map(|semaphore| Arc::clone(semaphore).try_acquire_many_owned(amount).ok());
         let overloaded = || ServiceError::new(Kind::Overloaded).with_detail(self.exhausted_message);
@@ -262,7 +262,9 @@ impl ByteRate {
     /// Fails with 429 while the holder is overdrawn.
     pub fn check(&self, holder: &str) -> Result<(), ServiceError> {
         match self.limiter.retry_after(holder, Instant::now()) {
-            Some(wait) => Err(exceeded(self.quota, holder, self.limit.into()).retry_after(wait)),
+            Some(wait) => {
+                Err(quota_exceeded_error(self.quota, holder, self.limit.into()).retry_after(wait))
+            },
             None => Ok(()),
         }
     }

@@ -93,7 +93,7 @@ pub(crate) async fn is_visible(
     }
 
     let catalog = &services.catalog;
-    let rollout = catalog.read(|catalog| catalog.rollout_of(name, resource));
+    let rollout = catalog.read(|catalog| catalog.parse_rollout(name, resource));
     let Some(rollout) = rollout else {
         return Ok(false);
     };

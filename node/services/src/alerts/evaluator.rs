@@ -59,7 +59,7 @@ struct AlertDefinitions {
 
 impl AlertDefinitions {
     /// Reads only the rules and silences that changed. Returns the names of these rules.
-    fn follow(&mut self, catalog: Catalog) -> BTreeSet<Name> {
+    fn update_from_catalog(&mut self, catalog: Catalog) -> BTreeSet<Name> {
         let changed = |kind| catalog.changed_since(&self.source, kind);
         let changed_rules = changed(Kind::AlertRule);
         let changed_silences = changed(Kind::Silence);
@@ -152,8 +152,8 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
         tokio::select! {
             () = umbel_storage::polling::sleep(pause) => {},
             Ok(()) = catalog_changes.changed(), if evaluator.is_active => {},
-            Some(done) = evaluator.evaluations.join_next_with_id() => evaluator.take_evaluation(done),
-            Some(done) = evaluator.attempts.join_next_with_id() => evaluator.take_attempt(done),
+            Some(done) = evaluator.evaluations.join_next_with_id() => evaluator.on_evaluation_finished(done),
+            Some(done) = evaluator.attempts.join_next_with_id() => evaluator.on_attempt_finished(done),
         }
     }
 }
@@ -167,14 +167,14 @@ impl Evaluator {
 
         self.follow_catalog();
         while let Some(result) = self.evaluations.try_join_next_with_id() {
-            self.take_evaluation(result);
+            self.on_evaluation_finished(result);
         }
 
         let now = self.sources.clock.shared();
         let step = match store.update(|alerts| self.step(alerts, now)).await {
             Ok(step) => step,
             Err(error) => {
-                self.stall(error);
+                self.record_store_failure(error);
                 return IDLE_INTERVAL;
             },
         };
@@ -236,7 +236,7 @@ impl Evaluator {
     }
 
     /// Handles a failed commit. No notifications are sent.
-    fn stall(&mut self, error: Refused) {
+    fn record_store_failure(&mut self, error: Refused) {
         if !self.is_stalled() && !matches!(error, Refused::NotOwner | Refused::Stopping) {
             tracing::warn!(why = %error, "cannot store alerts: no notifications are sent until this is fixed");
         }
@@ -258,7 +258,7 @@ impl Evaluator {
 
         let changed = self
             .definitions
-            .follow(self.sources.catalog.read(Catalog::clone));
+            .update_from_catalog(self.sources.catalog.read(Catalog::clone));
         self.definitions.revision = revision;
 
         // Evaluate changed rules immediately.
@@ -268,7 +268,10 @@ impl Evaluator {
             .clear(|name| self.definitions.rules.contains_key(name));
     }
 
-    fn take_evaluation(&mut self, result: Result<(Id, (Evaluation, ScheduledRule)), JoinError>) {
+    fn on_evaluation_finished(
+        &mut self,
+        result: Result<(Id, (Evaluation, ScheduledRule)), JoinError>,
+    ) {
         let (task, (evaluation, scheduled)) = result.unwrap_or_else(|panic| {
             let scheduled = ScheduledRule {
                 due: Instant::now() + INCOMPLETE_RETRY_DELAY,
@@ -291,7 +294,7 @@ impl Evaluator {
         }
     }
 
-    fn take_attempt(&mut self, result: Result<(Id, Outcome), JoinError>) {
+    fn on_attempt_finished(&mut self, result: Result<(Id, Outcome), JoinError>) {
         let (task, outcome) = result.unwrap_or_else(|panic| {
             (
                 panic.id(),
@@ -334,7 +337,7 @@ impl Evaluator {
         step.has_work = alerts.has_work();
         step.log_events = alerts.take_log_events();
 
-        for alert in alerts.open() {
+        for alert in alerts.open_alerts() {
             let open_alerts = step.open_alerts.entry(alert.rule.clone()).or_default();
             open_alerts.groups.insert(alert.group.clone());
             let hold_period = rules.get(&alert.rule).map(|rule| rule.pending_period);
@@ -344,7 +347,7 @@ impl Evaluator {
             open_alerts.fires_in = open_alerts.fires_in.into_iter().chain(remaining).min();
         }
         for (rule, open_alerts) in &mut step.open_alerts {
-            open_alerts.tracked = alerts.tracked(rule);
+            open_alerts.tracked_devices = alerts.tracked(rule);
         }
 
         metrics::update_gauges((!self.is_stalled()).then_some(alerts));
@@ -388,7 +391,7 @@ impl Evaluator {
                 rule: rule.clone(),
                 silences: Arc::clone(&self.definitions.silences),
                 open_groups: open_alerts.groups,
-                tracked_devices: open_alerts.tracked,
+                tracked_devices: open_alerts.tracked_devices,
                 series: Arc::clone(&self.series),
             };
 
@@ -397,7 +400,7 @@ impl Evaluator {
                 let evaluation = sources.evaluate(&request, &mut state).await;
                 let interval = request.rule.interval;
                 let delay = evaluation
-                    .incomplete
+                    .incomplete_reason
                     .as_ref()
                     .map_or(interval, |_| interval.min(INCOMPLETE_RETRY_DELAY));
                 (
@@ -441,7 +444,7 @@ struct Step {
 #[derive(Default)]
 struct OpenAlerts {
     groups: BTreeSet<String>,
-    tracked: BTreeSet<String>,
+    tracked_devices: BTreeSet<String>,
     /// Time until the next hold period ends.
     fires_in: Option<Duration>,
 }
@@ -490,10 +493,10 @@ async fn delete_old_silences(catalog: Arc<CatalogStore>, now: Timestamp) {
             name,
             verb: Verb::Delete,
             conditions: Conditions {
-                matches: Some(RevisionMatch::OneOf(vec![revision])),
-                differs: None,
+                if_match: Some(RevisionMatch::OneOf(vec![revision])),
+                if_none_match: None,
             },
-            by: DRIVER_ACTOR.to_owned(),
+            caller: DRIVER_ACTOR.to_owned(),
         };
         if let Err(error) = catalog.change(change).await {
             tracing::debug!(%error, "cannot delete an expired silence; will retry in an hour");

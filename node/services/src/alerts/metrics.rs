@@ -8,7 +8,7 @@ use umbel_core::{
     ids::Name,
 };
 
-use crate::metrics::label;
+use crate::metrics::escape_label;
 
 const ALERTS: &str = "umbel_alerts";
 const EVALUATOR: &str = "umbel_alerts_evaluator";
@@ -48,19 +48,21 @@ pub fn describe() {
 /// Updates the gauges. `None` means that this node is not the evaluator.
 pub(super) fn update_gauges(alerts: Option<&Alerts>) {
     gauge!(EVALUATOR).set(u8::from(alerts.is_some()));
-    gauge!(INCOMPLETE).set(number(alerts.map_or(0, |alerts| alerts.problems().count())));
-    gauge!(FAILING).set(number(alerts.map_or(0, Alerts::failing_channels)));
+    gauge!(INCOMPLETE).set(saturating_u32(
+        alerts.map_or(0, |alerts| alerts.problems().count()),
+    ));
+    gauge!(FAILING).set(saturating_u32(alerts.map_or(0, Alerts::failing_channels)));
 
     for state in State::ALL
         .into_iter()
         .filter(|state| *state != State::Resolved)
     {
         for severity in Severity::ALL {
-            let open_alerts = alerts.into_iter().flat_map(Alerts::open);
+            let open_alerts = alerts.into_iter().flat_map(Alerts::open_alerts);
             let matching =
                 open_alerts.filter(|alert| (alert.state(), alert.severity) == (state, severity));
             gauge!(ALERTS, "state" => state.as_str(), "severity" => severity.as_str())
-                .set(number(matching.count()));
+                .set(saturating_u32(matching.count()));
         }
     }
 }
@@ -71,7 +73,7 @@ pub(super) struct Series(BTreeMap<Name, BTreeSet<String>>);
 
 impl Series {
     /// Updates a rule's gauges. Groups that no longer exist are set to zero.
-    pub(super) fn show(&mut self, rule: &Name, groups: &GroupCounts) {
+    pub(super) fn export_groups(&mut self, rule: &Name, groups: &GroupCounts) {
         let remaining_series = SERIES_MAX.saturating_sub(self.0.values().map(BTreeSet::len).sum());
         let exported = self.0.entry(rule.clone()).or_default();
         let remaining_series =
@@ -104,11 +106,11 @@ impl Series {
 }
 
 fn set(rule: &Name, group: &str, (devices, affected): (u64, u64)) {
-    let labels = [("rule", rule.to_string()), ("group", label(group))];
-    gauge!(DEVICES, &labels).set(number(devices));
-    gauge!(AFFECTED, &labels).set(number(affected));
+    let labels = [("rule", rule.to_string()), ("group", escape_label(group))];
+    gauge!(DEVICES, &labels).set(saturating_u32(devices));
+    gauge!(AFFECTED, &labels).set(saturating_u32(affected));
 }
 
-fn number(count: impl TryInto<u32>) -> u32 {
+fn saturating_u32(count: impl TryInto<u32>) -> u32 {
     count.try_into().unwrap_or(u32::MAX)
 }

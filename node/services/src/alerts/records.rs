@@ -63,7 +63,7 @@ impl AlertService {
         id: u64,
     ) -> Result<Alert, ServiceError> {
         let alert = self.find(scope, id).await?;
-        if !alert.is_within(&scope.0, true) {
+        if !alert.is_in_scope(&scope.0, true) {
             let detail = "this alert is about the cluster: use credentials without a device scope";
             return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
         }
@@ -103,7 +103,7 @@ fn restrict(scope: &Scope, query: AlertListQuery) -> Result<AlertListQuery, Serv
         AccessScope::Everything => None,
     };
     Ok(AlertListQuery {
-        within: device_scope,
+        device_scope,
         ..query
     })
 }

@@ -45,7 +45,7 @@ impl Sender {
     }
 
     /// Uses this node's address for links, unless it listens on the unspecified address.
-    pub(crate) fn link_to(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) {
+    pub(crate) fn init_console_url(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) {
         let url = |scheme, address: SocketAddr| {
             (!address.ip().is_unspecified()).then(|| format!("{scheme}://{address}"))
         };

@@ -34,7 +34,7 @@ pub struct Preview {
 const ANY_VALUE: Bound = Bound {
     is_upper: true,
     limit: f64::MIN,
-    clear: f64::MIN,
+    clear_value: f64::MIN,
 };
 const ANY_AGE: Duration = Duration::from_hours(365 * 24);
 /// Limits of the check for unreported metrics, which scans the selected devices.
@@ -66,7 +66,7 @@ impl AlertService {
 
     /// Starts the evaluator. Notifications link to the console at the HTTPS address `api`, or else at `http`.
     pub fn start(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) -> TaskHandle {
-        self.sender.link_to(api, http);
+        self.sender.init_console_url(api, http);
         let sources = Arc::new(self.sources.clone());
         let sender = Arc::clone(&self.sender);
         let evaluate = move || evaluator::run(Arc::clone(&sources), Arc::clone(&sender));
@@ -115,8 +115,8 @@ impl AlertService {
 
             let _permit = self.metric_checks.acquire().await.ok()?;
             let store = sources.router.alerts().ok()?;
-            let reporting = Box::pin(metric_devices(&store, probe)).await?;
-            (reporting == 0).then(|| {
+            let reporting_devices = Box::pin(metric_devices(&store, probe)).await?;
+            (reporting_devices == 0).then(|| {
                 format!("No selected device has recently reported the metric `{metric}`. Check its spelling and the `devices` query.")
             })
         };
@@ -160,14 +160,14 @@ impl AlertService {
 
 async fn metric_devices(store: &AlertStore, probe: Probe) -> Option<u64> {
     let condition = DeviceCondition::Metric {
-        name: probe.concern.metric()?.to_owned(),
+        name: probe.condition.metric()?.to_owned(),
         bound: ANY_VALUE,
         max_age: ANY_AGE,
     };
     let probe = Probe {
-        among: probe.among,
-        by: None,
-        concern: condition,
+        devices: probe.devices,
+        group_by: None,
+        condition,
     };
     let (groups, missing) = store.survey(&probe, &BTreeSet::new()).await.ok()?;
     (missing == 0).then(|| groups.counts.values().map(|count| count.affected).sum())

@@ -50,7 +50,7 @@ pub async fn create(
         .next_multiple_of(1000);
     let spec = json!({
         "rule": alert.rule,
-        "group": alert.by.as_ref().map(|_| &alert.group),
+        "group": alert.group_by.as_ref().map(|_| &alert.group),
         "ends_at": Timestamp::from_millis(end).rfc3339(),
         "comment": comment.filter(|comment| !comment.trim().is_empty()),
     });
@@ -60,7 +60,7 @@ pub async fn create(
         name: Name::parse(&format!("alert-{id}")).expect("the silence name is valid"),
         verb: Verb::Replace(spec.to_string()),
         conditions: Conditions::default(),
-        by: author.to_owned(),
+        caller: author.to_owned(),
     };
     let result = services.catalog.change(change).await;
     result.map_err(SilenceError::Catalog)?;
@@ -88,7 +88,7 @@ pub async fn delete(
     let (silence, revision) =
         active_silence.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
 
-    let group = alert.by.as_ref().map(|_| &alert.group);
+    let group = alert.group_by.as_ref().map(|_| &alert.group);
     if silence.rule.as_ref() != Some(&alert.rule) || silence.group.as_ref() != group {
         return Err(conflict(format!(
             "the silence `{}` also covers other alerts: delete it by its name",
@@ -101,10 +101,10 @@ pub async fn delete(
         name: silence.name,
         verb: Verb::Delete,
         conditions: Conditions {
-            matches: Some(RevisionMatch::OneOf(vec![revision])),
-            differs: None,
+            if_match: Some(RevisionMatch::OneOf(vec![revision])),
+            if_none_match: None,
         },
-        by: author.to_owned(),
+        caller: author.to_owned(),
     };
     match services.catalog.change(change).await {
         Ok(_) => Ok(()),

@@ -45,7 +45,7 @@ pub(crate) struct Sources {
 /// State kept between evaluations of a rule. Losing it makes the next one more conservative but not
 /// wrong.
 pub(super) struct RuleState {
-    since: Timestamp,
+    started_at: Timestamp,
     populations: GroupSizes,
     rollouts: Rollouts,
     failures: RolloutFailures,
@@ -56,7 +56,7 @@ pub(super) struct RuleState {
 impl RuleState {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
-            since: now,
+            started_at: now,
             populations: GroupSizes::default(),
             rollouts: Rollouts::default(),
             failures: RolloutFailures::default(),
@@ -87,26 +87,32 @@ impl Sources {
         let now = self.clock.shared();
         let result = match &request.rule.condition {
             Condition::Devices(rule) => self.devices(request, rule, state).await,
-            Condition::Stream(name, silent_for) => self.stream(name, *silent_for, state).await,
+            Condition::Stream(name, silent_for) => {
+                self.evaluate_stream(name, *silent_for, state).await
+            },
             Condition::Rollout => Ok(self.rollouts(&request.open_groups, state)),
             Condition::RolloutFailures => self
-                .rollout_failures(&request.open_groups, state)
+                .evaluate_rollout_failures(&request.open_groups, state)
                 .await
-                .map_err(unserved),
-            Condition::Certificate(window) => {
-                self.certificates(*window, now).await.map_err(unserved)
-            },
+                .map_err(shard_unavailable_message),
+            Condition::Certificate(window) => self
+                .certificates(*window, now)
+                .await
+                .map_err(shard_unavailable_message),
             Condition::DeviceImport => monitor::evaluate(&self.router, now).await,
             Condition::Node => {
                 let (mut evaluation, loss) =
                     tokio::join!(self.nodes(), Box::pin(self.rule_loss(state)));
                 evaluation.findings.extend(loss);
-                evaluation.findings.extend(self.backups().await);
-                evaluation.findings.extend(self.firmware().await);
+                evaluation.findings.extend(self.backup_finding().await);
+                evaluation.findings.extend(self.firmware_finding().await);
                 Ok(evaluation)
             },
             Condition::Sink(max_lag) => Ok(self.sinks(*max_lag).await),
-            Condition::Site(max_lag) => self.sites(*max_lag, now).await.map_err(unserved),
+            Condition::Site(max_lag) => self
+                .sites(*max_lag, now)
+                .await
+                .map_err(shard_unavailable_message),
         };
         result.unwrap_or_else(Evaluation::failed)
     }
@@ -139,9 +145,9 @@ impl Sources {
             .store
             .survey(&probe, &request.tracked_devices)
             .await
-            .map_err(unserved)?;
+            .map_err(shard_unavailable_message)?;
         if missing == 0 {
-            request.series.lock().show(name, &groups);
+            request.series.lock().export_groups(name, &groups);
         }
 
         let mut evaluation = rule.evaluate(
@@ -154,7 +160,7 @@ impl Sources {
         Ok(evaluation)
     }
 
-    async fn stream(
+    async fn evaluate_stream(
         &self,
         name: &Name,
         silent_for: Duration,
@@ -175,7 +181,7 @@ impl Sources {
             name.as_str(),
             silent_for,
             last_message_at,
-            now.since(state.since),
+            now.since(state.started_at),
             now,
         );
         Ok(Evaluation::from_iter([finding]))
@@ -190,7 +196,7 @@ impl Sources {
         }
     }
 
-    async fn rollout_failures(
+    async fn evaluate_rollout_failures(
         &self,
         open_groups: &BTreeSet<String>,
         state: &mut RuleState,
@@ -232,8 +238,8 @@ impl Sources {
     async fn certificates(&self, window: Duration, now: Timestamp) -> Result<Evaluation, Refused> {
         let filter = Filter {
             statuses: vec![Status::Active],
-            ends_from: Some(now),
-            ends_before: Some(now + window),
+            expires_from: Some(now),
+            expires_before: Some(now + window),
             ..Filter::default()
         };
 
@@ -270,7 +276,7 @@ impl Sources {
         let filter = Filter {
             statuses: vec![Status::Active],
             // Includes `now`, at which a certificate is no longer overdue.
-            ends_before: Some(now + Duration::from_millis(1)),
+            expires_before: Some(now + Duration::from_millis(1)),
             ..Filter::default()
         };
         let mut devices = BTreeSet::new();
@@ -302,7 +308,7 @@ impl Sources {
     ) -> Result<(), Refused> {
         let filter = Filter {
             statuses: vec![Status::Active],
-            ends_from: Some(now + Duration::from_millis(1)),
+            expires_from: Some(now + Duration::from_millis(1)),
             ..Filter::default()
         };
         let mut after = None;
@@ -383,13 +389,13 @@ impl Sources {
         ))
     }
 
-    async fn backups(&self) -> Option<Finding> {
+    async fn backup_finding(&self) -> Option<Finding> {
         let status = self.cluster.gather_backup_status().await;
         let finding = Finding::for_backups(status.overdue, &status.summary);
         status.schedule.map(|_| finding)
     }
 
-    async fn firmware(&self) -> Option<Finding> {
+    async fn firmware_finding(&self) -> Option<Finding> {
         let status = self.cluster.artifact_status().await;
         (!status.files.is_empty()).then(|| Finding::for_firmware(status.healthy, &status.summary))
     }
@@ -420,7 +426,7 @@ impl Sources {
 
         Evaluation {
             findings: findings.collect(),
-            incomplete: missing_node
+            incomplete_reason: missing_node
                 .map(|node| format!("node {} did not report the status of its sinks", node.id)),
         }
     }
@@ -438,6 +444,6 @@ fn describe_unhealthy(node: &Node) -> Option<String> {
     (!node.drained).then(|| format!("node {} is {state}{}", node.id, reason.unwrap_or_default()))
 }
 
-fn unserved(error: Refused) -> String {
+fn shard_unavailable_message(error: Refused) -> String {
     format!("a shard is unavailable: {error}")
 }

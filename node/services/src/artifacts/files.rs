@@ -29,7 +29,7 @@ const UNUSED_LIFETIME: Duration = Duration::from_hours(1);
 
 pub struct Files {
     dir: Arc<Path>,
-    reads: Semaphore,
+    read_permits: Semaphore,
     verifications: Arc<parking_lot::Mutex<BTreeMap<Digest, Arc<Verification>>>>,
     /// Allows one verification at a time.
     verify_lock: Arc<tokio::sync::Mutex<()>>,
@@ -39,7 +39,7 @@ impl Files {
     pub fn new(data_dir: &Path) -> Self {
         Self {
             dir: data_dir.join("artifacts").into(),
-            reads: Semaphore::new(READS_MAX),
+            read_permits: Semaphore::new(READS_MAX),
             verifications: Arc::default(),
             verify_lock: Arc::default(),
         }
@@ -121,7 +121,7 @@ impl Files {
     pub async fn read(&self, digest: &Digest, ranges: Vec<Range<u64>>) -> io::Result<Vec<Bytes>> {
         let verification = self.verify(digest, |_| true).await?;
         let path = self.path(digest);
-        let _permit = self.reads.acquire().await;
+        let _permit = self.read_permits.acquire().await;
         spawn_blocking(move || {
             let file = fs::File::open(path)?;
             ranges

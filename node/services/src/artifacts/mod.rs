@@ -87,10 +87,10 @@ impl ArtifactStore {
     }
 
     fn all(&self) -> Vec<Artifact> {
-        self.named().into_values().collect()
+        self.artifacts_by_name().into_values().collect()
     }
 
-    pub(crate) fn named(&self) -> BTreeMap<Name, Artifact> {
+    pub(crate) fn artifacts_by_name(&self) -> BTreeMap<Name, Artifact> {
         let catalog = self.catalog();
         catalog
             .list(Kind::Artifact, None)
@@ -104,7 +104,7 @@ impl ArtifactStore {
     }
 
     /// Whether this node has an intact replica.
-    pub async fn has(&self, artifact: &Artifact) -> bool {
+    pub async fn has_intact_file(&self, artifact: &Artifact) -> bool {
         self.files.is_intact(&artifact.sha256, artifact.size).await
     }
 
@@ -116,7 +116,7 @@ impl ArtifactStore {
         Some(UrlSigner {
             artifact,
             key: hmac::Key::new(hmac::HMAC_SHA256, secret.expose()),
-            text: format!("artifact download {name} {digest} {expires}"),
+            string_to_sign: format!("artifact download {name} {digest} {expires}"),
         })
     }
 

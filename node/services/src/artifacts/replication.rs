@@ -227,7 +227,7 @@ pub(crate) async fn replicate(
 /// Makes sure that `successor` has the files of this node, which is being removed.
 pub(crate) async fn hand_over(cluster: &ClusterService, successor: NodeId) -> Result<(), String> {
     for artifact in cluster.0.artifacts.all() {
-        if cluster.0.artifacts.has(&artifact).await {
+        if cluster.0.artifacts.has_intact_file(&artifact).await {
             cluster
                 .call(successor, FetchArtifact::from(&artifact), FETCH_TIMEOUT)
                 .await?;

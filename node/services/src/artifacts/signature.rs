@@ -22,7 +22,7 @@ pub struct VerifiedUrl {
 pub(super) struct UrlSigner {
     pub(super) artifact: Artifact,
     pub(super) key: hmac::Key,
-    pub(super) text: String,
+    pub(super) string_to_sign: String,
 }
 
 impl UrlSigner {
@@ -33,11 +33,11 @@ impl UrlSigner {
 
     pub(super) fn sign(&self, device: Option<DeviceTag>) -> Vec<u8> {
         let Some(tag) = device else {
-            return hmac::sign(&self.key, self.text.as_bytes())
+            return hmac::sign(&self.key, self.string_to_sign.as_bytes())
                 .as_ref()
                 .to_vec();
         };
-        let text = format!("{} {tag}", self.text);
+        let text = format!("{} {tag}", self.string_to_sign);
         let mut signature = tag.to_be_bytes().to_vec();
         signature.extend_from_slice(hmac::sign(&self.key, text.as_bytes()).as_ref());
         signature.truncate(SIGNATURE_BYTES);

@@ -61,7 +61,7 @@ impl NodeRpc for ListArtifactFiles {
 impl ClusterService {
     pub fn artifact_status(&self) -> BoxFuture<'_, ArtifactStatus> {
         Box::pin(async move {
-            let artifacts = self.0.artifacts.named();
+            let artifacts = self.0.artifacts.artifacts_by_name();
             let nodes = if artifacts.is_empty() {
                 Vec::new()
             } else {

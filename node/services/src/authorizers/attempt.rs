@@ -19,7 +19,7 @@ pub(crate) struct Attempt {
     http: Option<(BTreeMap<String, String>, String)>,
 }
 
-fn http(request: &Parts) -> (BTreeMap<String, String>, String) {
+fn headers_and_query(request: &Parts) -> (BTreeMap<String, String>, String) {
     // The key is random, and would defeat the cache.
     let headers = request
         .headers
@@ -40,7 +40,9 @@ impl Attempt {
             client_id: Some(credentials.client_id.to_owned()),
             username: credentials.username.map(str::to_owned),
             password: credentials.password.map(<[u8]>::to_vec),
-            http: credentials.upgrade.map(|request| http(&request.0)),
+            http: credentials
+                .upgrade
+                .map(|request| headers_and_query(&request.0)),
         }
     }
 
@@ -50,7 +52,7 @@ impl Attempt {
             client_id: None,
             username: None,
             password: None,
-            http: Some(http(request)),
+            http: Some(headers_and_query(request)),
         }
     }
 

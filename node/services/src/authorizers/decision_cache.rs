@@ -22,7 +22,7 @@ pub(super) struct DecisionCache {
     bytes: usize,
 }
 
-fn bytes(outcome: &Outcome) -> usize {
+fn entry_bytes(outcome: &Outcome) -> usize {
     ENTRY_BYTES + outcome.as_ref().map_or(0, |decision| decision.bytes())
 }
 
@@ -34,7 +34,7 @@ impl DecisionCache {
 
     pub(super) fn insert(&mut self, request: RequestHash, outcome: Outcome, expires_at: Instant) {
         self.remove(&request);
-        self.bytes += bytes(&outcome);
+        self.bytes += entry_bytes(&outcome);
         self.by_expiry.insert((expires_at, request));
         self.entries.insert(request, (expires_at, outcome));
         self.prune();
@@ -57,7 +57,7 @@ impl DecisionCache {
     fn remove(&mut self, request: &RequestHash) {
         if let Some((expires_at, outcome)) = self.entries.remove(request) {
             self.by_expiry.remove(&(expires_at, *request));
-            self.bytes -= bytes(&outcome);
+            self.bytes -= entry_bytes(&outcome);
         }
     }
 }

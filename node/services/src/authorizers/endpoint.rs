@@ -28,8 +28,8 @@ pub(super) struct Endpoint {
     definition: Authorizer,
     client: WebClient,
     signing_keys: Vec<TokenKey>,
-    calls: CallLimiter,
-    keys: KeyCache,
+    call_limiter: CallLimiter,
+    key_cache: KeyCache,
 }
 
 impl Endpoint {
@@ -41,7 +41,7 @@ impl Endpoint {
         if !definition
             .url
             .parse()
-            .is_ok_and(|url| umbel_web::is_private(&url))
+            .is_ok_and(|url| umbel_web::is_secure_url(&url))
             || definition.url.contains('@')
         {
             return Err(invalid(
@@ -64,8 +64,8 @@ impl Endpoint {
             })?,
             client: WebClient::with_ca(definition.ca.as_deref())
                 .map_err(|reason| invalid("ca", &reason))?,
-            calls: CallLimiter::new(),
-            keys: KeyCache::new(definition.cache_for),
+            call_limiter: CallLimiter::new(),
+            key_cache: KeyCache::new(definition.cache_for),
             definition,
         })
     }
@@ -109,7 +109,7 @@ impl Endpoint {
             Purpose::Authenticate => {
                 // The query of a user name does not identify an account.
                 let user = attempt.user().split('?').next().unwrap_or_default();
-                let permit = self.calls.acquire(attempt.address, user).await;
+                let permit = self.call_limiter.acquire(attempt.address, user).await;
                 Some(permit.map_err(Refusal::Undecided)?)
             },
             Purpose::Refresh => None,
@@ -203,7 +203,7 @@ impl Endpoint {
         };
         let token = UnverifiedToken::parse(text, &expected).map_err(Refusal::Rejected)?;
         let claims = self
-            .keys
+            .key_cache
             .verify(&token, Box::pin(self.download_keys(name)))
             .await?;
 

@@ -45,7 +45,7 @@ pub(super) struct Lease {
 }
 
 impl Authorizers {
-    pub(crate) fn remember(&self, client: &ClientId, grant: Grant, attempt: Attempt) {
+    pub(crate) fn insert_lease(&self, client: &ClientId, grant: Grant, attempt: Attempt) {
         let key = LeaseKey::new(client, &grant.principal);
         let mut leases = self.leases.lock();
         let lease = Lease {
@@ -74,7 +74,7 @@ impl Authorizers {
     }
 
     /// Returns the grant of an open connection, unless a refresh or a change of the authorizer has ended it.
-    pub(crate) fn current(&self, client: &ClientId, principal: &str) -> Option<Grant> {
+    pub(crate) fn current_grant(&self, client: &ClientId, principal: &str) -> Option<Grant> {
         let lease = self
             .leases
             .lock()

@@ -405,7 +405,7 @@ impl Authorizers {
 }
 
 /// Returns the name of the authorizer that accepted a principal.
-pub(crate) fn name_in(principal: &str) -> Option<&str> {
+pub(crate) fn authorizer_name_of(principal: &str) -> Option<&str> {
     Some(principal.strip_prefix(PRINCIPAL_PREFIX)?.split_once('/')?.0)
 }
 

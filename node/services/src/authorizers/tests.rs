@@ -114,7 +114,8 @@ impl Fixture {
         });
         let default = Name::parse(default).unwrap();
         let grant = self.authorizers.authorize(&attempt, Some(&default)).await?;
-        self.authorizers.remember(&client(), grant.clone(), attempt);
+        self.authorizers
+            .insert_lease(&client(), grant.clone(), attempt);
         Ok(grant)
     }
 }
@@ -218,7 +219,11 @@ async fn an_uncached_decision_is_freed_when_its_client_has_left() {
     authorizers.refresh(|_| false).await;
     authorizers.on_connect_finished(&client(), &grant.principal);
     authorizers.refresh(|_| true).await;
-    assert!(authorizers.current(&client(), &grant.principal).is_some());
+    assert!(
+        authorizers
+            .current_grant(&client(), &grant.principal)
+            .is_some()
+    );
 
     authorizers.refresh(|_| false).await;
     assert_eq!(Arc::strong_count(&grant.decision), 1);
@@ -238,7 +243,7 @@ async fn a_refresh_keeps_the_principal_until_the_service_rejects_the_client() {
         tokio::time::resume();
 
         assert_eq!(fixture.authorizers.refresh(|_| true).await.len(), 1);
-        let current = fixture.authorizers.current(&client(), &principal);
+        let current = fixture.authorizers.current_grant(&client(), &principal);
         assert_eq!(current.map(|grant| grant.principal), expected);
     }
 }

@@ -20,7 +20,7 @@ const TAG_BYTES: usize = 16;
 
 struct ChunkCipher {
     key: Box<LessSafeKey>,
-    chunks: u64,
+    chunk_count: u64,
 }
 
 impl ChunkCipher {
@@ -29,14 +29,14 @@ impl ChunkCipher {
         let key = key.map_err(|_length| anyhow!("cannot derive a key from the passphrase"))?;
         Ok(Self {
             key: Box::new(LessSafeKey::new(key)),
-            chunks: 0,
+            chunk_count: 0,
         })
     }
 
     fn next_nonce(&mut self, is_last: bool) -> Nonce {
         let [_, _, _, _, nonce @ ..] =
-            ((u128::from(self.chunks) << 8) | u128::from(is_last)).to_be_bytes();
-        self.chunks += 1;
+            ((u128::from(self.chunk_count) << 8) | u128::from(is_last)).to_be_bytes();
+        self.chunk_count += 1;
         Nonce::assume_unique_for_key(nonce)
     }
 

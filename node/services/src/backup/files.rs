@@ -42,7 +42,7 @@ impl Writer {
                     removed_at: map
                         .departures
                         .get(&id)
-                        .map(|departure| departure.at.millis()),
+                        .map(|departure| departure.removed_at.millis()),
                     is_lost: map.history_holder(id).is_none(),
                     archive: self.cluster.archive_name(id).await.map_err(Failed)?,
                 });
@@ -53,7 +53,7 @@ impl Writer {
 
     pub(super) async fn write_firmware(&self) -> Result<(), BackupWriteError> {
         let mut written = BTreeSet::new();
-        for (name, artifact) in self.cluster.0.artifacts.named() {
+        for (name, artifact) in self.cluster.0.artifacts.artifacts_by_name() {
             if written.contains(&artifact.sha256) {
                 continue;
             }
@@ -110,7 +110,7 @@ impl Writer {
     /// Fails before any data is read, so that retries do not load a degraded cluster.
     pub(super) fn check_file_holders(&self, map: &ClusterMap) -> Result<(), BackupWriteError> {
         for (id, node) in map.members() {
-            if node.state != NodeState::Joining && !self.reaches(id) {
+            if node.state != NodeState::Joining && !self.is_reachable(id) {
                 return Err(Failed(format!(
                     "cannot read the files of node {id}: it is unreachable"
                 )));
@@ -166,7 +166,7 @@ impl Writer {
                 let result = self.write_history_file(holder, origin, path).await;
 
                 // A node that is down or hangs would fail for each further file too.
-                let is_responsive = self.reaches(holder) && started_at.elapsed() < RPC_TIMEOUT;
+                let is_responsive = self.is_reachable(holder) && started_at.elapsed() < RPC_TIMEOUT;
                 match result {
                     Err(Failed(reason)) if is_responsive => {
                         self.omit(Omission::Files(origin.0), reason).await?;
@@ -248,7 +248,7 @@ impl Writer {
     ) -> Result<(), BackupWriteError> {
         let file = MediaFile {
             id,
-            place: MediaLocation::Node(node),
+            location: MediaLocation::Node(node),
         };
         let mut checksum = Checksum::default();
         self.write_frame(Frame::File(FileHeader::Media(id))).await?;

@@ -283,21 +283,21 @@ impl<R: Read> Reader<R> {
         }
 
         Ok(match kind {
-            1 => Frame::Manifest(read(offset, &body)?),
-            2 => Frame::Shard(read(offset, &body)?),
+            1 => Frame::Manifest(parse_json_body(offset, &body)?),
+            2 => Frame::Shard(parse_json_body(offset, &body)?),
             3 => Frame::Part(body),
-            4 => Frame::ShardEnd(read(offset, &body)?),
+            4 => Frame::ShardEnd(parse_json_body(offset, &body)?),
             5 => Frame::Abandoned,
-            6 => Frame::End(read(offset, &body)?),
+            6 => Frame::End(parse_json_body(offset, &body)?),
             ABORT_FRAME_KIND => {
                 return Err(FormatError::Aborted(
                     String::from_utf8_lossy(&body).into_owned(),
                 ));
             },
-            8 => Frame::Key(read(offset, &body)?),
-            9 => Frame::File(read(offset, &body)?),
-            10 => Frame::FileEnd(read(offset, &body)?),
-            11 => Frame::Omitted(read(offset, &body)?),
+            8 => Frame::Key(parse_json_body(offset, &body)?),
+            9 => Frame::File(parse_json_body(offset, &body)?),
+            10 => Frame::FileEnd(parse_json_body(offset, &body)?),
+            11 => Frame::Omitted(parse_json_body(offset, &body)?),
             other => return Err(damaged(format!("unknown kind {other}"))),
         })
     }
@@ -324,7 +324,7 @@ fn map_eof(error: io::Error, eof_error: FormatError) -> FormatError {
     }
 }
 
-fn read<T: DeserializeOwned>(offset: u64, body: &[u8]) -> Result<T, FormatError> {
+fn parse_json_body<T: DeserializeOwned>(offset: u64, body: &[u8]) -> Result<T, FormatError> {
     serde_json::from_slice(body).map_err(|error| FormatError::Damaged {
         at: offset,
         detail: error.to_string(),

@@ -63,7 +63,7 @@ impl NodeRpc for OpenHistory {
         let readers = &cluster.0.snapshot_readers;
         readers.check_capacity()?;
         Ok(match cluster.0.history.snapshot(store, self.path).await? {
-            Snapshot::Open(file) => Snapshot::Open(readers.open(Box::new(file), 0).ticket),
+            Snapshot::Open(file) => Snapshot::Open(readers.open(Box::new(file), 0).snapshot_id),
             Snapshot::Deleted => Snapshot::Deleted,
             Snapshot::Damaged => Snapshot::Damaged,
         })

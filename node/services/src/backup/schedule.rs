@@ -73,7 +73,7 @@ impl BackupSettings {
 struct Listing {
     complete: Vec<StoredBackup>,
     partial: Vec<StoredBackup>,
-    drafts: Vec<String>,
+    temp_files: Vec<String>,
 }
 
 impl Listing {
@@ -101,7 +101,7 @@ impl Listing {
         Self {
             complete: select(COMPLETE),
             partial: select(PARTIAL),
-            drafts: names
+            temp_files: names
                 .iter()
                 .filter(|name| name.ends_with(DRAFT_SUFFIX))
                 .cloned()
@@ -249,8 +249,8 @@ impl Scheduler {
         {
             return Ok(());
         }
-        for draft in &self.listing.drafts {
-            self.settings.destination.delete(draft).await?;
+        for temp_file in &self.listing.temp_files {
+            self.settings.destination.delete(temp_file).await?;
         }
 
         let result = Box::pin(self.write(COMPLETE, Tolerance::Nothing)).await;
@@ -318,7 +318,7 @@ impl Scheduler {
         self.cluster
             .0
             .backups
-            .set_last(self.listing.complete.last().cloned());
+            .set_last_backup(self.listing.complete.last().cloned());
         Ok(())
     }
 

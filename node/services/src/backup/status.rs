@@ -73,7 +73,8 @@ pub struct StoredBackup {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ScheduleReport {
     schedule: BackupSchedule,
-    last: Option<StoredBackup>,
+    #[serde(rename = "last")]
+    last_backup: Option<StoredBackup>,
     error: Option<String>,
 }
 
@@ -92,17 +93,19 @@ impl ScheduleState {
         };
         *self.0.lock() = Some(ScheduleReport {
             schedule,
-            last: None,
+            last_backup: None,
             error: None,
         });
     }
 
-    pub(super) fn set_last(&self, last: Option<StoredBackup>) {
-        let seconds = last.as_ref().map_or(0, |last| last.started_at.0.seconds());
+    pub(super) fn set_last_backup(&self, last_backup: Option<StoredBackup>) {
+        let seconds = last_backup
+            .as_ref()
+            .map_or(0, |last_backup| last_backup.started_at.0.seconds());
         gauge!(LAST_SUCCESS).set(Duration::from_secs(seconds));
         let mut report = self.0.lock();
         if let Some(report) = report.as_mut() {
-            report.last = last;
+            report.last_backup = last_backup;
         }
     }
 
@@ -133,9 +136,11 @@ impl ClusterService {
                 Some(format!("node {node}: {}", report.as_ref()?.error.as_ref()?))
             });
             let reports = replies.into_values().flatten();
-            let newest =
-                reports.max_by_key(|report| report.last.as_ref().map(|last| last.started_at));
-            let (schedule, last) = newest.map(|report| (report.schedule, report.last)).unzip();
+            let newest = reports
+                .max_by_key(|report| report.last_backup.as_ref().map(|last| last.started_at));
+            let (schedule, last) = newest
+                .map(|report| (report.schedule, report.last_backup))
+                .unzip();
             let last_success = last.flatten();
 
             let since = last_success

@@ -170,7 +170,7 @@ impl Writer {
                 && !self
                     .cluster
                     .owner(shard)
-                    .is_some_and(|node| self.reaches(node));
+                    .is_some_and(|node| self.is_reachable(node));
 
             match self
                 .write_shard(shard, if is_down { 1 } else { ATTEMPTS })
@@ -188,7 +188,7 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) fn reaches(&self, node: NodeId) -> bool {
+    pub(super) fn is_reachable(&self, node: NodeId) -> bool {
         let nodes = &self.cluster.0.nodes;
         node == nodes.me()
             || nodes
@@ -203,7 +203,7 @@ impl Writer {
             if attempt > 0 {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            match self.attempt(shard).await {
+            match self.try_write_shard(shard).await {
                 Ok(()) => return Ok(()),
                 Err(BackupWriteError::ClientDisconnected) => {
                     return Err(BackupWriteError::ClientDisconnected);
@@ -218,7 +218,7 @@ impl Writer {
     }
 
     /// Makes one attempt to write a shard, from its header to its end frame or abandonment.
-    async fn attempt(&self, shard: ShardId) -> Result<(), BackupWriteError> {
+    async fn try_write_shard(&self, shard: ShardId) -> Result<(), BackupWriteError> {
         let failed = |reason: &str| BackupWriteError::Failed(reason.to_owned());
         let owner = self.cluster.owner(shard);
         let node = owner.ok_or_else(|| failed("it has no owner"))?;
@@ -241,7 +241,7 @@ impl Writer {
             node: node.0,
         }))
         .await?;
-        let Checksum { bytes, crc32 } = self.write_parts(node, snapshot.ticket).await?;
+        let Checksum { bytes, crc32 } = self.write_parts(node, snapshot.snapshot_id).await?;
         let end = ShardEnd {
             shard: shard.0,
             bytes,
@@ -259,7 +259,7 @@ impl Writer {
         let mut checksum = Checksum::default();
         loop {
             let request = ReadSnapshot {
-                ticket,
+                snapshot_id: ticket,
                 offset: checksum.bytes,
             };
             let part = match self.cluster.call(node, request, PART_TIMEOUT).await {

@@ -113,7 +113,7 @@ impl From<ArchiveError> for ServiceError {
 async fn set_kind_after_timeout(store: EventStore, camera: DeviceId, id: EventId, kind: String) {
     sleep(ACTIVITY_START_TIMEOUT).await;
     let event = store.get(&camera, &id).await.ok().flatten();
-    if event.is_some_and(|event| event.known.kind.is_none()) {
+    if event.is_some_and(|event| event.merged.kind.is_none()) {
         let part = EventPart {
             kind: Some(kind),
             ..EventPart::new(id)
@@ -134,14 +134,14 @@ async fn find_event_for_recording(
     upload: &UploadInfo,
     attachments: &BTreeMap<String, Attachment>,
 ) -> Result<EventPart, ServiceError> {
-    let mut first = None;
+    let mut first_kind_and_time = None;
     let continuation_ids =
         (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", upload.event)).ok());
 
     for id in std::iter::once(upload.event.clone()).chain(continuation_ids) {
         let event = events.store.get(&upload.camera, &id).await?;
-        let stored = event.map_or_else(|| EventPart::new(id.clone()), |event| event.known);
-        let (kind, at) = first
+        let stored = event.map_or_else(|| EventPart::new(id.clone()), |event| event.merged);
+        let (kind, at) = first_kind_and_time
             .get_or_insert_with(|| (stored.kind.clone(), stored.at))
             .clone();
         if attachments_match(events, &stored.attachments, attachments).await {

@@ -99,7 +99,9 @@ impl CameraSecrets {
         let encrypted = encrypted.ok_or_else(|| unavailable("the key cannot be encrypted"))?;
 
         // If another node won the race, use its certificate.
-        let winner = store.swap(STORAGE_KEY, stored, encrypted, expires_at).await;
+        let winner = store
+            .compare_and_swap(STORAGE_KEY, stored, encrypted, expires_at)
+            .await;
         let winner = decrypt_if_valid(winner.map_err(unavailable)?.as_deref());
         winner.ok_or_else(|| unavailable("this node does not trust the CA that signed it"))
     }
@@ -111,7 +113,7 @@ impl CameraSecrets {
         let access = &self.issuer.access;
         let now = self.issuer.signers.now();
         ValidityPeriod::from_certificate(&der).is_ok_and(|period| now < period.renewal_due())
-            && !access.has_revoked(&certificate_id(&der).to_string())
+            && !access.is_certificate_revoked(&certificate_id(&der).to_string())
             && access.client_ca_store().validate(&[der], now).is_ok()
     }
 

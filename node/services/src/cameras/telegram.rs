@@ -136,11 +136,11 @@ impl EventObserver for Observer {
     /// Reacts to every part, so that the next part recovers a message lost in a node crash.
     fn merged(&self, _before: Option<&Event>, after: &Event) {
         if let Some(kind) = after
-            .known
+            .merged
             .kind
             .as_deref()
             .and_then(CameraEventKind::from_activity)
-            && !after.known.data.fields().contains_key(cameras::CONTINUES)
+            && !after.merged.data.fields().contains_key(cameras::CONTINUES)
         {
             self.enqueue(CameraUpdate::Activity(kind, Box::new(after.clone())));
         }
@@ -191,7 +191,7 @@ impl PendingMessages {
         };
 
         let channels = self.telegram.catalog.read(Catalog::channels).into_values();
-        for channel in channels.filter(|channel| channel.cameras.contains(&kind)) {
+        for channel in channels.filter(|channel| channel.camera_events.contains(&kind)) {
             match update {
                 CameraUpdate::Activity(_, event) => {
                     self.handle_activity(channel.name, kind, event);
@@ -234,7 +234,7 @@ impl PendingMessages {
     }
 
     fn handle_activity(&mut self, channel: Name, kind: CameraEventKind, event: &Event) {
-        let key = (channel, event.device.clone(), event.known.id.clone());
+        let key = (channel, event.device.clone(), event.merged.id.clone());
         if let Some(latest) = self.events.get(&key) {
             latest.send_replace(event.clone());
         } else if !self.is_full() {
@@ -305,7 +305,7 @@ impl Telegram {
 
         let save_state = async |previous: Option<&str>, next: &str| {
             let swap = || async {
-                let swapped = store.swap(
+                let swapped = store.compare_and_swap(
                     &key,
                     previous.map(str::to_owned),
                     next.to_owned(),
@@ -323,15 +323,16 @@ impl Telegram {
         let name = retry_with_backoff(channel, || self.camera_name(camera)).await??;
         let text = cameras::activity_text(kind, &name, at, id.as_str());
 
-        let has_picture = |event: &Event| event.known.attachments.contains_key(THUMBNAIL);
+        let has_picture = |event: &Event| event.merged.attachments.contains_key(THUMBNAIL);
         let state = if let Some(state) = state {
             state
         } else {
             drop(timeout(PICTURE_TIMEOUT, event.wait_for(has_picture)).await);
-            let text_only_id =
-                retry_with_backoff(channel, || self.announce(channel, &text, &event))
-                    .await
-                    .flatten();
+            let text_only_id = retry_with_backoff(channel, || {
+                self.send_activity_message(channel, &text, &event)
+            })
+            .await
+            .flatten();
             let state =
                 text_only_id.map_or_else(|| DONE.to_owned(), |message_id| message_id.to_string());
             save_state(None, &state).await?;
@@ -350,7 +351,7 @@ impl Telegram {
     }
 
     /// Sends the message, and returns its ID if the picture is still to be added.
-    async fn announce(
+    async fn send_activity_message(
         &self,
         channel: &Name,
         text: &str,
@@ -390,7 +391,7 @@ impl Telegram {
     }
 
     async fn picture(&self, event: &watch::Receiver<Event>) -> Result<Picture, DeliveryError> {
-        let attachment = event.borrow().known.attachments.get(THUMBNAIL).cloned();
+        let attachment = event.borrow().merged.attachments.get(THUMBNAIL).cloned();
         let attachment = attachment.filter(|thumbnail| thumbnail.size <= PICTURE_BYTES_MAX);
         let attachment =
             attachment.ok_or_else(|| DeliveryError::permanent("there is no picture that fits"))?;

@@ -49,17 +49,19 @@ pub async fn find_conflict(
     name: &Name,
     permissions: Option<&Permissions>,
 ) -> Result<Option<InUse>, ServiceError> {
-    let sharded = Box::pin(in_shards(services, kind, name)).await?;
+    let sharded = Box::pin(shard_dependents(services, kind, name)).await?;
     if sharded.is_empty() {
         return Ok(None);
     }
 
-    let dependents = [in_catalog(services, kind, name), sharded].concat();
+    let dependents = [catalog_dependents(services, kind, name), sharded].concat();
     Ok(Some(conflict(kind, name, dependents, permissions)))
 }
 
 /// Dependents that are in the catalog.
-pub fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) -> Vec<Dependent> {
+pub fn resources_as_dependents(
+    resources: impl IntoIterator<Item = (Kind, Name)>,
+) -> Vec<Dependent> {
     let dependent = |(kind, name): (Kind, Name)| Dependent {
         kind: kind.singular(),
         name: name.into(),
@@ -68,19 +70,19 @@ pub fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) -> Vec<De
 }
 
 /// Finds the resources that refer to a resource, or whose device query would widen without it.
-fn in_catalog(services: &Services, kind: Kind, name: &Name) -> Vec<Dependent> {
+fn catalog_dependents(services: &Services, kind: Kind, name: &Name) -> Vec<Dependent> {
     let now = services.clock.wall();
     services.catalog.read(|catalog| {
         let mut resources = catalog.dependents(kind, name, now);
         if kind == Kind::Site {
             resources.extend(catalog.queries_excluding(name, now));
         }
-        of_resources(resources)
+        resources_as_dependents(resources)
     })
 }
 
 /// Finds the devices or certificates that depend on a resource. The meta group cannot see them: they are stored in the shards.
-async fn in_shards(
+async fn shard_dependents(
     services: &Services,
     kind: Kind,
     name: &Name,
@@ -92,7 +94,9 @@ async fn in_shards(
         return Ok(Vec::new());
     };
     // A device may name an undefined site or type, so devices alone do not prevent the deletion.
-    if matches!(kind, Kind::Site | Kind::Type) && in_catalog(services, kind, name).is_empty() {
+    if matches!(kind, Kind::Site | Kind::Type)
+        && catalog_dependents(services, kind, name).is_empty()
+    {
         return Ok(Vec::new());
     }
 
@@ -109,18 +113,18 @@ async fn in_shards(
     } else if kind == Kind::Policy && Versions::from_resource(&resource).is_attached {
         certificate_filter.policy = Some(name.clone());
     } else if kind == Kind::Authority
-        && let Some(issuer) = CaSpec::from_resource(&resource).and_then(|ca| id_of(&ca))
+        && let Some(issuer) = CaSpec::from_resource(&resource).and_then(|ca| ca_certificate_id(&ca))
     {
         certificate_filter.issuer = Some(issuer);
         certificate_filter.statuses = vec![Status::Active];
-        certificate_filter.ends_from = Some(services.clock.wall());
+        certificate_filter.expires_from = Some(services.clock.wall());
     } else {
         return Ok(Vec::new());
     }
-    certificates(services, certificate_filter).await
+    dependent_certificates(services, certificate_filter).await
 }
 
-fn id_of(ca: &CaSpec) -> Option<CertificateId> {
+fn ca_certificate_id(ca: &CaSpec) -> Option<CertificateId> {
     let certificate = CertificateDer::from_pem_slice(ca.certificate.as_bytes());
     Some(certificate_id(&certificate.ok()?))
 }
@@ -171,7 +175,10 @@ async fn devices(
     }
 }
 
-async fn certificates(services: &Services, filter: Filter) -> Result<Vec<Dependent>, ServiceError> {
+async fn dependent_certificates(
+    services: &Services,
+    filter: Filter,
+) -> Result<Vec<Dependent>, ServiceError> {
     let mut after = None;
     loop {
         let page = services

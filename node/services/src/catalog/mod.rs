@@ -112,13 +112,13 @@ impl CatalogAccess for CatalogStore {
     }
 
     fn change(&self, change: Change) -> BoxFuture<'_, Result<Outcome, Refused>> {
-        Box::pin(async move { Self::change(self, change).await.map_err(refused) })
+        Box::pin(async move { Self::change(self, change).await.map_err(map_catalog_error) })
     }
 
     fn catch_up(&self) -> BoxFuture<'_, Result<u64, Refused>> {
         Box::pin(async move {
             let result = Self::catch_up(self).await;
-            result.map_err(|error| refused(error.into()))
+            result.map_err(|error| map_catalog_error(error.into()))
         })
     }
 
@@ -130,11 +130,15 @@ impl CatalogAccess for CatalogStore {
     }
 
     fn record_uses(&self, uses: Vec<(Name, Timestamp)>) -> BoxFuture<'_, Result<(), Refused>> {
-        Box::pin(async move { Self::record_token_uses(self, uses).await.map_err(refused) })
+        Box::pin(async move {
+            Self::record_token_uses(self, uses)
+                .await
+                .map_err(map_catalog_error)
+        })
     }
 }
 
-pub fn refused(error: CatalogError) -> Refused {
+pub fn map_catalog_error(error: CatalogError) -> Refused {
     match error {
         CatalogError::Rejected(rejection) => Refused::Rejected(rejection),
         CatalogError::Meta(MetaError::NoQuorum | MetaError::Rejected(_)) => Refused::NoQuorum,
@@ -249,7 +253,7 @@ impl CatalogService {
                 Kind::Artifact => {
                     replicate(&self.cluster, &self.read(Catalog::clone), &prepared.change).await?;
                     // This key signs the download URLs.
-                    self.store.sealing_key().await.map_err(refused)?;
+                    self.store.sealing_key().await.map_err(map_catalog_error)?;
                     self.cluster.0.artifacts.uploads.send_replace(());
                     Ok(prepared)
                 },
@@ -280,7 +284,7 @@ impl CatalogService {
     }
 
     /// Resolves a field by which device counts can be grouped.
-    pub fn countable(&self, name: &str) -> Result<Field, String> {
+    pub fn parse_grouping_field(&self, name: &str) -> Result<Field, String> {
         self.shadow_fields().check(name)?;
         Field::parse_grouping(name)
     }

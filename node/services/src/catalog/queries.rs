@@ -105,13 +105,13 @@ pub async fn revisions_before(
 
     let mut revisions = Vec::new();
     for resource in stored {
-        revisions.extend(visible(services, scope, kind, name, Arc::new(resource)).await?);
+        revisions.extend(redact_if_visible(services, scope, kind, name, Arc::new(resource)).await?);
     }
     Ok(Ok(revisions))
 }
 
 /// Returns the part of a revision that the scope shows, if any.
-async fn visible(
+async fn redact_if_visible(
     services: &Services,
     scope: &Scope,
     kind: Kind,

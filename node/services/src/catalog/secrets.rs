@@ -11,7 +11,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{Refused, encryption::SecretCipher, refused};
+use super::{Refused, encryption::SecretCipher, map_catalog_error};
 use crate::certificates::Vault;
 
 /// A secret cannot be decrypted with this cluster's key.
@@ -47,7 +47,7 @@ pub async fn encrypt_secrets(vault: &dyn Vault, change: Change) -> Result<Change
     });
     decision?;
 
-    let key = vault.sealing_key().await.map_err(refused)?;
+    let key = vault.sealing_key().await.map_err(map_catalog_error)?;
     let cipher = SecretCipher::new(&key)
         .ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))?;
     Ok(sealed::encrypt_secrets(

@@ -44,10 +44,10 @@ pub async fn set_group_policies(
         name: group.clone(),
         verb: Verb::Merge(patch.to_string()),
         conditions: Conditions {
-            matches: Some(RevisionMatch::OneOf(vec![revision])),
-            differs: None,
+            if_match: Some(RevisionMatch::OneOf(vec![revision])),
+            if_none_match: None,
         },
-        by: principal.name.as_ref().to_owned(),
+        caller: principal.name.as_ref().to_owned(),
     };
     commit(services, principal, change).await
 }

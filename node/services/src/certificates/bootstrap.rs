@@ -75,7 +75,7 @@ impl CertificateIssuer {
 
     fn check_not_revoked(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         match chain.first().map(|leaf| certificate_id(leaf).to_string()) {
-            Some(id) if self.access.has_revoked(&id) => Err(format!(
+            Some(id) if self.access.is_certificate_revoked(&id) => Err(format!(
                 "the certificate {id} is revoked or inactive: the device needs another one"
             )),
             Some(_) | None => Ok(()),

@@ -13,7 +13,7 @@ use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{CatalogError, CatalogStore};
 use umbel_core::{
     catalog::{Catalog, Kind},
-    certificates::{KeyKind, shortened_validity},
+    certificates::{KeyKind, shortened_validity_warning},
     cluster::Secret,
     ids::{DeviceId, Name},
     provisioning::CaSpec,
@@ -163,7 +163,7 @@ impl Signers {
             },
         };
 
-        let warning = shortened_validity(request.validity, now, ca.period.expires_at());
+        let warning = shortened_validity_warning(request.validity, now, ca.period.expires_at());
         // The AWS API issues such certificates, and its responses have no field for a warning.
         if request.device.is_none()
             && let Some(warning) = &warning
@@ -224,7 +224,7 @@ impl Signers {
                     .zip(cached.iter())
                     .all(|((name, resource), cached)| cached.is_revision(name, resource.revision));
             if !is_same {
-                reloaded = Some(read(catalog, &cached));
+                reloaded = Some(read_catalog_cas(catalog, &cached));
             }
         });
 
@@ -292,7 +292,7 @@ fn no_eligible_ca(site: Option<&str>) -> SignError {
     })
 }
 
-fn read(catalog: &Catalog, cached: &[CatalogCa]) -> Vec<CatalogCa> {
+fn read_catalog_cas(catalog: &Catalog, cached: &[CatalogCa]) -> Vec<CatalogCa> {
     let resources = catalog.list(Kind::Authority, None);
     resources
         .filter_map(|(name, resource)| {

@@ -16,7 +16,7 @@ use super::{
     ca::{Signers, key_aad},
     ca_selection::CatalogCa,
 };
-use crate::catalog::{Refused, SecretCipher, refused};
+use crate::catalog::{Refused, SecretCipher, map_catalog_error};
 
 /// The name of a new cluster's CA.
 const DEFAULT_CA_NAME: &str = "default";
@@ -153,7 +153,7 @@ impl Signers {
             name,
             verb: Verb::Found(spec),
             conditions: Conditions::default(),
-            by: "local".to_owned(),
+            caller: "local".to_owned(),
         };
         self.vault.change(change).await.map(drop)
     }
@@ -168,7 +168,7 @@ impl Signers {
     }
 
     async fn encrypt_key(&self, name: &Name, key: &str) -> Result<String, Refused> {
-        let sealing_key = self.vault.sealing_key().await.map_err(refused)?;
+        let sealing_key = self.vault.sealing_key().await.map_err(map_catalog_error)?;
         let encrypted =
             SecretCipher::new(&sealing_key).and_then(|cipher| cipher.encrypt(&key_aad(name), key));
         encrypted.ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))

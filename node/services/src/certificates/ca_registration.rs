@@ -6,7 +6,7 @@ use umbel_core::{certificates::CertificateId, ids::Name, provisioning::JitSettin
 use umbel_pki::{Issuers, certificate_id};
 
 use super::{ca::Signers, ca_selection::CatalogCa};
-use crate::catalog::{Refused, refused};
+use crate::catalog::{Refused, map_catalog_error};
 
 /// The HMAC label for deriving the registration code. Must not be used for anything else.
 const REGISTRATION_CODE_LABEL: &[u8] = b"umbel/registration-code";
@@ -44,7 +44,7 @@ impl Signers {
     /// Returns the code that must be signed with a CA's key to register that CA. It is derived from
     /// the sealing key and does not reveal it.
     pub(super) async fn registration_code(&self) -> Result<String, Refused> {
-        let key = self.vault.sealing_key().await.map_err(refused)?;
+        let key = self.vault.sealing_key().await.map_err(map_catalog_error)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
         let code = hmac::sign(&key, REGISTRATION_CODE_LABEL);
         Ok(hex::encode(code))

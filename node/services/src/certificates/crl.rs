@@ -31,7 +31,7 @@ impl CertificateIssuer {
         let filter = Filter {
             statuses: vec![Status::Revoked, Status::Inactive],
             issuer: Some(certificate_id(&ca.certificate)),
-            ends_from: Some(before(now, CRL_VALIDITY)),
+            expires_from: Some(subtract_duration(now, CRL_VALIDITY)),
             ..Filter::default()
         };
 
@@ -57,7 +57,7 @@ impl CertificateIssuer {
     }
 }
 
-fn before(now: Timestamp, span: Duration) -> Timestamp {
+fn subtract_duration(now: Timestamp, span: Duration) -> Timestamp {
     let span = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     Timestamp::from_millis(now.millis().saturating_sub(span))
 }

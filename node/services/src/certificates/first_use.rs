@@ -42,7 +42,7 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
     let cas = service.known_cas();
     let writes = batch
         .iter()
-        .map(|(leaf, device)| service.record(leaf, device, &cas));
+        .map(|(leaf, device)| service.record_first_use(leaf, device, &cas));
     let results = join_all(writes.collect::<Vec<_>>()).await;
 
     for (entry, result) in batch.into_iter().zip(results) {
@@ -55,7 +55,7 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
 }
 
 impl CertificateService {
-    async fn record(
+    async fn record_first_use(
         &self,
         leaf: &CertificateDer<'_>,
         device: &DeviceId,

@@ -25,7 +25,7 @@ fn is_supported(services: &Services) -> bool {
 }
 
 /// Whether a document can be stored beside `current`.
-pub(super) fn accepts(
+pub(super) fn can_store_inline(
     services: &Services,
     current: &InlinePolicies,
     name: &Name,
@@ -44,7 +44,7 @@ pub(super) async fn prepare(
     document: &str,
     actor: &str,
 ) -> Result<(), catalog::Refused> {
-    for policy in DownlinkPolicy::all_of(document) {
+    for policy in DownlinkPolicy::all_from_document(document) {
         match Box::pin(declare_downlink(services, policy, actor)).await {
             Ok(()) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
             // Inline policies are the remedy for a full catalog, so they must work with one.
@@ -159,16 +159,16 @@ pub(crate) async fn move_from_catalog(
             )
         })
     });
-    let Some((revision, document)) = unused
-        .filter(|(_, document)| accepts(services, &certificate.inline_policies, name, document))
-    else {
+    let Some((revision, document)) = unused.filter(|(_, document)| {
+        can_store_inline(services, &certificate.inline_policies, name, document)
+    }) else {
         return Ok(None);
     };
 
     let update = put(services, certificate.id, name, &document, actor).await?;
     let if_unchanged = Conditions {
-        matches: Some(RevisionMatch::OneOf(vec![revision])),
-        differs: None,
+        if_match: Some(RevisionMatch::OneOf(vec![revision])),
+        if_none_match: None,
     };
     match revise(services, name, Verb::Delete, if_unchanged, actor).await {
         // A concurrent retry may have deleted it.
@@ -194,7 +194,7 @@ pub(crate) async fn prepare_import(
                 "the inline policy {name} is missing from `policies`"
             )));
         }
-        if accepts(services, &record.inline_policies, &name, &document) {
+        if can_store_inline(services, &record.inline_policies, &name, &document) {
             prepare(services, &document, actor).await?;
             record.inline_policies.insert(name, document);
             continue;

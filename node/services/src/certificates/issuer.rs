@@ -372,7 +372,7 @@ impl CertificateIssuer {
 
     /// Returns the method by which an unverified chain could use a template, or the reason why it
     /// cannot.
-    pub fn try_proof(
+    pub fn check_provisioning_proof(
         &self,
         chain: &[CertificateDer<'_>],
         template: &Name,
@@ -381,7 +381,7 @@ impl CertificateIssuer {
     }
 
     /// Issues an unregistered claim certificate for one template, valid for a few minutes.
-    pub fn claim(
+    pub fn issue_claim_certificate(
         &self,
         _scope: FleetScope,
         template: &Name,
@@ -489,7 +489,7 @@ impl CertificateIssuer {
     }
 
     /// Attaches an already issued certificate to its device.
-    pub(crate) fn hand_out<'a>(
+    pub(crate) fn assign_pending<'a>(
         &'a self,
         device: &'a DeviceId,
         pending: &'a PendingCertificate,

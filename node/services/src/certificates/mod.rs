@@ -101,7 +101,11 @@ impl CertificateService {
         }
     }
 
-    async fn set(&self, id: CertificateId, status: Status) -> Result<StatusChange, Refused> {
+    async fn apply_status(
+        &self,
+        id: CertificateId,
+        status: Status,
+    ) -> Result<StatusChange, Refused> {
         if self.known_cas().iter().any(|ca| certificate_id(ca) == id) {
             let reason = "this is a CA certificate: the certificates that it signed stay valid until \
                        you remove it from `tls.ca` or from the catalog (`umbel ctl delete \
@@ -124,7 +128,7 @@ impl CertificateService {
             None if status == Status::Active => {
                 let is_revoked = self.revocations.read(|revoked| revoked.contains(&id));
                 if !is_revoked {
-                    return Err(unknown(id));
+                    return Err(certificate_not_found(id));
                 }
                 Certificate::from_id(id, status)
             },
@@ -176,7 +180,7 @@ impl CertificateService {
 
     /// Returns a device's unrevoked certificates. If all are revoked, returns those, so that a
     /// retry gets the same response.
-    async fn revocable(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
+    async fn revocable_certificates(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
         let mut certificates = self.router.certificates_of(device).await?;
         if let Some(id) = self.session_certificate(device).await?
             && !certificates.iter().any(|certificate| certificate.id == id)
@@ -209,7 +213,7 @@ impl CertificateService {
         device: DeviceId,
         until: Option<Timestamp>,
     ) -> Result<StatusChange, Refused> {
-        let revocable = self.revocable(&device).await?;
+        let revocable = self.revocable_certificates(&device).await?;
         if revocable.is_empty() && until.is_none() {
             let reason = format!(
                 "no certificate of {device} is known that could be revoked: use `until` to block all that were issued before now"
@@ -330,7 +334,7 @@ impl CertificateService {
 
     async fn update_revocation_list(&self, updates: &[RevocationUpdate]) -> Result<(), Refused> {
         let result = self.revocations.submit(updates).await;
-        result.map_err(|error| Refused::List(refused(error)))
+        result.map_err(|error| Refused::List(map_revocation_error(error)))
     }
 
     /// Waits for the affected clients to disconnect. Returns the disconnected and the remaining
@@ -421,11 +425,11 @@ fn placeholder_record(id: CertificateId, clients: &BTreeSet<ClientId>) -> Certif
     }
 }
 
-fn unknown(id: CertificateId) -> Refused {
+fn certificate_not_found(id: CertificateId) -> Refused {
     Refused::NotFound(format!("there is no record of the certificate {id}"))
 }
 
-fn refused(error: RevocationError) -> catalog::Refused {
+fn map_revocation_error(error: RevocationError) -> catalog::Refused {
     match error {
         RevocationError::Meta(MetaError::NoQuorum | MetaError::Rejected(_)) => {
             catalog::Refused::NoQuorum

@@ -220,7 +220,7 @@ pub async fn revise(
         name: policy.clone(),
         verb,
         conditions,
-        by: actor.to_owned(),
+        caller: actor.to_owned(),
     };
     let result = services.catalog.change(change).await;
     result.map(umbel_core::catalog::Outcome::revision)
@@ -271,8 +271,8 @@ async fn prepare_deletion(
     actor: &str,
 ) -> Result<Result<Conditions, CertificateId>, Refused> {
     let if_unchanged = |revision| Conditions {
-        matches: Some(RevisionMatch::OneOf(vec![revision])),
-        differs: None,
+        if_match: Some(RevisionMatch::OneOf(vec![revision])),
+        if_none_match: None,
     };
 
     let Some((revision, policy_versions)) = versions(services, policy) else {
@@ -333,8 +333,8 @@ pub(crate) async fn prepare_deletions(
         )
         .await?;
         let if_unchanged = Conditions {
-            matches: Some(RevisionMatch::OneOf(vec![revision])),
-            differs: None,
+            if_match: Some(RevisionMatch::OneOf(vec![revision])),
+            if_none_match: None,
         };
         prepared.insert(name.clone(), Ok(if_unchanged));
     }
@@ -485,7 +485,7 @@ async fn store_document(
         return Ok(name);
     }
 
-    let may_be_inline = inline_policies::accepts(services, inline, &name, document);
+    let may_be_inline = inline_policies::can_store_inline(services, inline, &name, document);
     if !(is_computed && may_be_inline) {
         match create_generated(services, &name, document, actor).await {
             Err(catalog::Refused::Rejected(ChangeError::Full { .. })) if may_be_inline => {},

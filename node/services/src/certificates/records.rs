@@ -200,7 +200,7 @@ impl CertificateService {
     }
 
     /// Returns a page ordered by age. Scans all certificates.
-    pub fn by_age<'a>(
+    pub fn list_by_age<'a>(
         &'a self,
         scope: &'a Scope,
         filter: Filter,
@@ -236,7 +236,7 @@ impl CertificateService {
         id: CertificateId,
         status: Status,
     ) -> BoxFuture<'_, Result<StatusChange, Refused>> {
-        Box::pin(self.set(id, status))
+        Box::pin(self.apply_status(id, status))
     }
 
     /// Like [`Self::set_status`], but returns `None` for a certificate outside the scope.

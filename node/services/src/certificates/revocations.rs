@@ -43,7 +43,7 @@ pub fn start_maintenance(
 }
 
 /// Enforces changes to the revocation list, until the handle is dropped.
-pub fn follow(
+pub fn spawn_enforcer(
     access: &Arc<AccessControl>,
     revocations: &Arc<RevocationStore>,
     freshness: &Freshness,
@@ -54,7 +54,7 @@ pub fn follow(
         access: Arc::clone(access),
         broker: Arc::clone(broker),
         revocations: Arc::clone(revocations),
-        applied_revision: freshness.cache(Source::Revocations),
+        applied_revision: freshness.register_cache(Source::Revocations),
         reauthorize,
         cursor: 0,
     };
@@ -99,14 +99,14 @@ impl Enforcer {
 
     async fn run(&mut self) -> TaskResult {
         let revision = *self.revocations.watch().borrow();
-        let (certificates, updates) = self.revocations.read(|revoked| {
+        let (revoked_count, updates) = self.revocations.read(|revoked| {
             (
                 revoked.certificates(),
                 revoked.updates_after(&mut self.cursor),
             )
         });
         #[expect(clippy::cast_precision_loss, reason = "a count below a million")]
-        gauge!(REVOKED_CERTIFICATES).set(certificates as f64);
+        gauge!(REVOKED_CERTIFICATES).set(revoked_count as f64);
 
         self.access.count_change();
         let disconnected = if let Some(updates) = updates {
@@ -120,7 +120,7 @@ impl Enforcer {
             let access = Arc::clone(&self.access);
             let broker = Arc::clone(&self.broker);
             spawn_blocking(move || {
-                broker.disconnect_revoked(&|principal| access.has_revoked(principal))
+                broker.disconnect_revoked(&|principal| access.is_certificate_revoked(principal))
             })
             .await
         };

@@ -127,7 +127,7 @@ impl CertificateService {
             .filter(|parsed| parsed.id == id);
         let existing = self.router.certificate(&id).await?;
         if let (SyncSide::Cloud, Some(certificate)) =
-            (link.end, existing.as_ref().or(parsed.as_ref()))
+            (link.side, existing.as_ref().or(parsed.as_ref()))
             && !self
                 .site_may_update(&link.site, device.as_ref(), certificate, existing.is_some())
                 .await?

@@ -75,7 +75,9 @@ impl ClientService {
         Box::pin(async move {
             let mut page = match ClientId::parse(prefix) {
                 // With a device scope, the end of the pages would reveal the IDs of other clients.
-                Ok(prefix) if scope.is_unrestricted() => self.seek(&prefix, after, limit).await?,
+                Ok(prefix) if scope.is_unrestricted() => {
+                    self.list_from_prefix(&prefix, after, limit).await?
+                },
                 Ok(_) | Err(_) => self.list_clients(after, limit).boxed().await,
             };
 
@@ -88,7 +90,7 @@ impl ClientService {
     }
 
     /// Reads a page that starts at `prefix` or later. It has no `next` once the IDs have passed the prefix.
-    async fn seek(
+    async fn list_from_prefix(
         &self,
         prefix: &ClientId,
         after: Option<ClientId>,
@@ -216,7 +218,7 @@ impl ClientService {
     }
 
     /// A client's record, if it can be read now.
-    fn record(&self, id: &ClientId) -> BoxFuture<'static, Option<DeviceView>> {
+    fn load_record(&self, id: &ClientId) -> BoxFuture<'static, Option<DeviceView>> {
         let router = self.router.clone();
         let id = id.clone();
         async move { router.client(&id).await.unwrap_or_default() }.boxed()
@@ -246,7 +248,7 @@ impl ClientService {
         let mut clients = Vec::with_capacity(sessions.len());
         let lookups: Vec<_> = sessions
             .iter()
-            .map(|session| self.record(&session.client))
+            .map(|session| self.load_record(&session.client))
             .collect();
         let mut records = stream::iter(lookups).buffered(LOOKUP_CONCURRENCY);
         for session in &sessions {

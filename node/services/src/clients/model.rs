@@ -35,8 +35,8 @@ pub struct Session {
 impl From<&ConnectionView> for Session {
     fn from(connection: &ConnectionView) -> Self {
         Self {
-            connected_at: Some(connection.since.into()),
-            protocol: Some(protocol(connection.protocol)),
+            connected_at: Some(connection.connected_at.into()),
+            protocol: Some(protocol_version(connection.protocol)),
             clean: connection.clean_start,
             expiry_seconds: connection.expiry_seconds,
             keep_alive_seconds: connection.keep_alive_seconds,
@@ -51,8 +51,8 @@ impl From<&device::Session> for Session {
     fn from(session: &device::Session) -> Self {
         Self {
             connected_at: Some(session.connected_at.into()),
-            protocol: Some(protocol(session.protocol)),
-            clean: session.clean,
+            protocol: Some(protocol_version(session.protocol)),
+            clean: session.clean_start,
             expiry_seconds: session.expiry,
             keep_alive_seconds: session.keep_alive,
             principal: Some(session.principal.clone()),
@@ -95,15 +95,15 @@ impl Client {
     /// Combines a broker session and a record. Returns `None` for a client that never connected.
     pub fn new(
         id: &ClientId,
-        live: Option<&ClientView>,
-        view: Option<&DeviceView>,
+        client_view: Option<&ClientView>,
+        device_view: Option<&DeviceView>,
     ) -> Option<Self> {
-        let record = view.map(|view| view.record.as_ref());
-        if live.is_none() && record.is_none_or(|record| record.version_number.is_none()) {
+        let record = device_view.map(|device_view| device_view.record.as_ref());
+        if client_view.is_none() && record.is_none_or(|record| record.version_number.is_none()) {
             return None;
         }
 
-        let connection = live.and_then(|live| live.connection.as_ref());
+        let connection = client_view.and_then(|client_view| client_view.connection.as_ref());
         let stored_session = record.and_then(|record| record.session.as_ref());
         let session = match connection {
             Some(connection) => connection.into(),
@@ -133,13 +133,13 @@ impl Client {
             session,
             port: connection.map(|connection| connection.address.port()),
             target: connection
-                .and_then(|connection| connection.target)
+                .and_then(|connection| connection.server_address)
                 .map(|target| target.to_string()),
             disconnected_at,
             disconnect_reason,
-            subscriptions: live.map_or(0, |live| live.subscriptions as u64),
-            inflight: live.map_or(0, |live| live.inflight as u64),
-            queued: live.map_or(0, |live| live.queued),
+            subscriptions: client_view.map_or(0, |client_view| client_view.subscriptions as u64),
+            inflight: client_view.map_or(0, |client_view| client_view.inflight as u64),
+            queued: client_view.map_or(0, |client_view| client_view.queued),
         })
     }
 }
@@ -168,7 +168,7 @@ fn last_disconnect_reason(record: Option<&DeviceRecord>) -> Option<String> {
 }
 
 /// Converts an MQTT protocol level to its version name (MQTT 5.0, 3.1.2.2).
-fn protocol(level: u8) -> String {
+fn protocol_version(level: u8) -> String {
     match level {
         3 => "3.1".to_owned(),
         4 => "3.1.1".to_owned(),

@@ -71,7 +71,7 @@ impl ClusterService {
             let views = replies.into_values().filter_map(|(view, target)| {
                 let mut view = view?;
                 if let Some(connection) = &mut view.connection {
-                    connection.target = target;
+                    connection.server_address = target;
                 }
                 Some(view)
             });
@@ -144,8 +144,8 @@ mod tests {
                 address: ([127, 0, 0, 1], 1).into(),
                 listener: "mqtt".to_owned(),
                 principal: "p".to_owned(),
-                since: Timestamp::from_millis(0),
-                target: None,
+                connected_at: Timestamp::from_millis(0),
+                server_address: None,
                 kind: None,
             }),
             is_persistent: subscriptions > 0,

@@ -86,7 +86,7 @@ impl ClusterService {
 
     /// Picks an active node. Prefers the one that inherited the least, and then the newest, which
     /// usually replaces this node and has an empty disk.
-    fn pick_heir(&self, failures: usize) -> Option<NodeId> {
+    fn pick_successor(&self, failures: usize) -> Option<NodeId> {
         let map = self.0.control_plane.map();
         let peers = self.0.nodes.peers();
         let candidates = peers.iter().filter_map(|peer| {
@@ -159,22 +159,22 @@ impl Handover {
 
     /// Returns a description of what the node waits for next.
     async fn hand_over(&mut self, cluster: &ClusterService) -> Result<String, String> {
-        let successor = cluster.pick_heir(self.failures);
+        let successor = cluster.pick_successor(self.failures);
         let successor = successor.ok_or("no active node is reachable to take over the data")?;
-        let failed = |subject| {
+        let describe_failure = |subject| {
             move |error| format!("cannot hand over {subject} to node {successor}: {error}")
         };
 
         crate::artifacts::replication::hand_over(cluster, successor)
             .await
-            .map_err(failed("artifacts"))?;
+            .map_err(describe_failure("artifacts"))?;
         let media = self.media.run(cluster, successor).await;
-        if !media.map_err(failed("attachments"))? {
+        if !media.map_err(describe_failure("attachments"))? {
             return Ok("it waits for its last uploads".to_owned());
         }
 
         let history = self.history.run(cluster, successor).await;
-        if !history.map_err(failed("history"))? {
+        if !history.map_err(describe_failure("history"))? {
             return Ok("it waits for its history files to stop changing".to_owned());
         }
         if !cluster.0.history.drain_to_clickhouse().await {
@@ -184,7 +184,7 @@ impl Handover {
         // A client can add records at any time, so the spools go last.
         let clients = cluster.0.broker.connected();
         let spools = sinks::handover::run(cluster, successor).await;
-        spools.map_err(failed("sink records"))?;
+        spools.map_err(describe_failure("sink records"))?;
         if clients.max(cluster.0.broker.connected()) > 0 {
             return Ok("it waits for its last clients to disconnect".to_owned());
         }

@@ -24,7 +24,7 @@ impl NodeRpc for RelayReport {
 }
 
 impl ClusterService {
-    pub(super) async fn observe_across_cuts(&self) -> ClusterObservation {
+    pub(super) async fn observe_via_relays(&self) -> ClusterObservation {
         let mut observation = self.observe_cluster().await;
         let reachable_nodes: Vec<_> = observation.reports.keys().copied().collect();
 

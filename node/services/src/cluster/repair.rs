@@ -141,7 +141,7 @@ impl ClusterService {
             });
 
             let mut report = RepairReport {
-                lost_nodes: plan.lost.iter().map(|node| node.0).collect(),
+                lost_nodes: plan.lost_nodes.iter().map(|node| node.0).collect(),
                 shards: shards.collect(),
                 skipped: plan
                     .skipped

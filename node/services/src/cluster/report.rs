@@ -19,9 +19,11 @@ pub(crate) struct NodeReport {
     pub started_at: Timestamp,
     pub connections: u64,
     /// The node's replicas, including that of the meta group.
-    pub copies: Vec<ReplicaReport>,
+    #[serde(rename = "copies")]
+    pub replicas: Vec<ReplicaReport>,
     /// Descriptions of node-wide problems.
-    pub ailments: Vec<String>,
+    #[serde(rename = "ailments")]
+    pub problems: Vec<String>,
 }
 
 /// Reported when the disk rejects writes. Peers match this exact text, so do not change it.
@@ -34,14 +36,14 @@ const PARTITION_MESSAGE: &str = "it is unready and disconnects its clients becau
 
 impl NodeReport {
     pub(super) fn is_partitioned(&self) -> bool {
-        self.ailments
+        self.problems
             .iter()
             .any(|problem| problem == PARTITION_MESSAGE)
     }
 
     /// Returns `true` if the node's disk rejects writes.
     pub(super) fn is_full(&self) -> bool {
-        self.ailments
+        self.problems
             .iter()
             .any(|problem| problem == DISK_FULL_MESSAGE)
     }
@@ -54,7 +56,7 @@ pub(super) fn describe_disk_problems(disk: Health) -> Vec<String> {
         "its disk is slow (a sync takes {sync_ms} ms): its shards move to faster nodes, if there are any"
     );
     let problems = [
-        (disk.full, DISK_FULL_MESSAGE.to_owned()),
+        (disk.is_disk_full, DISK_FULL_MESSAGE.to_owned()),
         (disk.sync_stats.is_slow, slow_message),
     ];
     let problems = problems.into_iter().filter(|(is_present, _)| *is_present);
@@ -103,7 +105,8 @@ pub(crate) struct ReplicaReport {
     /// Last entry in the log.
     pub last_log: Option<u64>,
     /// Reason for the quarantine, if any.
-    pub damage: Option<String>,
+    #[serde(rename = "damage")]
+    pub quarantine_reason: Option<String>,
     /// Voters and learners according to this replica. A new voter counts as a learner until joint consensus ends.
     pub members: Option<(Vec<NodeId>, Vec<NodeId>)>,
 }
@@ -124,11 +127,11 @@ impl ReplicaReport {
             term: status.term,
             applied: status.applied,
             last_log: status.last_log,
-            damage: status.quarantined,
+            quarantine_reason: status.quarantined,
             members: members.map(|members| {
                 (
-                    to_vec(&members.voters - &members.incoming),
-                    to_vec(&members.learners | &members.incoming),
+                    to_vec(&members.voters - &members.new_voters),
+                    to_vec(&members.learners | &members.new_voters),
                 )
             }),
         }
@@ -136,7 +139,7 @@ impl ReplicaReport {
 
     /// Returns `true` if the replica takes part in its Raft group.
     pub(super) fn is_running(&self) -> bool {
-        self.damage.is_none() && self.role != Role::Stopped.as_str()
+        self.quarantine_reason.is_none() && self.role != Role::Stopped.as_str()
     }
 
     /// Returns `true` if the replica claims leadership, even if it does not serve yet.

@@ -107,8 +107,8 @@ impl ClusterService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at: self.0.started_at,
             connections: self.0.broker.connected() as u64,
-            copies: replicas.collect(),
-            ailments: problems,
+            replicas: replicas.collect(),
+            problems,
         }
     }
 
@@ -219,12 +219,12 @@ impl ClusterService {
 
     /// Returns a summary of the cluster.
     pub fn cluster(&self) -> BoxFuture<'_, Cluster> {
-        Box::pin(async { self.observe_across_cuts().await.cluster() })
+        Box::pin(async { self.observe_via_relays().await.cluster() })
     }
 
     pub fn nodes(&self) -> BoxFuture<'_, Vec<Node>> {
         Box::pin(async {
-            let mut nodes = self.observe_across_cuts().await.nodes();
+            let mut nodes = self.observe_via_relays().await.nodes();
             self.add_handover_status(&mut nodes).await;
             nodes
         })
@@ -311,8 +311,8 @@ impl ClusterService {
                 Some(passphrase) => self.wrapped_key(passphrase).await?,
                 None => None,
             };
-            let parts: BackupStream = backup::stream(self.clone(), key, extras, tolerance, now);
-            Ok(parts)
+            let stream: BackupStream = backup::stream(self.clone(), key, extras, tolerance, now);
+            Ok(stream)
         })
     }
 }

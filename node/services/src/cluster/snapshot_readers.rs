@@ -27,7 +27,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHandle {
     /// Identifies the snapshot in chunk requests.
-    pub ticket: u64,
+    #[serde(rename = "ticket")]
+    pub snapshot_id: u64,
     /// Index of the last log entry in the snapshot.
     pub index: u64,
 }
@@ -48,12 +49,12 @@ struct OpenSnapshot {
 #[derive(Default)]
 pub struct SnapshotReaders {
     snapshots: Mutex<BTreeMap<u64, OpenSnapshot>>,
-    next_ticket: AtomicU64,
+    next_id: AtomicU64,
 }
 
 impl SnapshotReaders {
     /// Takes a snapshot of a shard that this node owns.
-    pub(super) async fn take(
+    pub(super) async fn open_shard(
         &self,
         shards: &Shards,
         shard: ShardId,
@@ -66,7 +67,7 @@ impl SnapshotReaders {
 
     /// Takes a snapshot of the catalog, if this node leads the meta group. Omits the group's other
     /// state, in particular its keys.
-    pub(super) async fn take_catalog(&self, shards: &Shards) -> Result<SnapshotHandle, String> {
+    pub(super) async fn open_catalog(&self, shards: &Shards) -> Result<SnapshotHandle, String> {
         let meta_snapshot = shards.export_snapshot(ShardId::META).await?;
         let index = meta_snapshot.mark.index;
         let extract_catalog =
@@ -87,24 +88,24 @@ impl SnapshotReaders {
     }
 
     pub(crate) fn open(&self, reader: Box<dyn Read + Send>, index: u64) -> SnapshotHandle {
-        let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
+        let snapshot_id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let snapshot = OpenSnapshot {
             reader,
             offset: 0,
             last_used: Instant::now(),
         };
-        self.snapshots.lock().insert(ticket, snapshot);
-        SnapshotHandle { ticket, index }
+        self.snapshots.lock().insert(snapshot_id, snapshot);
+        SnapshotHandle { snapshot_id, index }
     }
 
     /// Reads the next chunk. Each chunk is served once, so a reader that loses one must restart.
     pub(super) async fn read_chunk(
         &self,
-        ticket: u64,
+        snapshot_id: u64,
         offset: u64,
     ) -> Result<SnapshotChunk, String> {
         // Remove the entry during the read, to avoid holding the lock across disk I/O.
-        let snapshot = self.snapshots.lock().remove(&ticket);
+        let snapshot = self.snapshots.lock().remove(&snapshot_id);
         let mut snapshot = snapshot.ok_or("this snapshot is not there any more")?;
         if snapshot.offset != offset {
             return Err(format!("{offset} is not the next read offset"));
@@ -123,7 +124,7 @@ impl SnapshotReaders {
         if !is_last {
             snapshot.offset += bytes.len() as u64;
             snapshot.last_used = Instant::now();
-            self.snapshots.lock().insert(ticket, snapshot);
+            self.snapshots.lock().insert(snapshot_id, snapshot);
         }
         Ok(SnapshotChunk {
             bytes: bytes.into(),
@@ -150,14 +151,15 @@ impl NodeRpc for SnapshotShard {
         cluster
             .0
             .snapshot_readers
-            .take(&cluster.0.shards, self.0)
+            .open_shard(&cluster.0.shards, self.0)
             .await
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadSnapshot {
-    pub(crate) ticket: u64,
+    #[serde(rename = "ticket")]
+    pub(crate) snapshot_id: u64,
     pub(crate) offset: u64,
 }
 
@@ -168,7 +170,7 @@ impl NodeRpc for ReadSnapshot {
         cluster
             .0
             .snapshot_readers
-            .read_chunk(self.ticket, self.offset)
+            .read_chunk(self.snapshot_id, self.offset)
             .await
     }
 }
@@ -184,7 +186,7 @@ impl NodeRpc for SnapshotCatalog {
         cluster
             .0
             .snapshot_readers
-            .take_catalog(&cluster.0.shards)
+            .open_catalog(&cluster.0.shards)
             .await
     }
 }
@@ -200,7 +202,9 @@ mod tests {
             let bytes: Vec<u8> = (0..length)
                 .map(|n| u8::try_from(n % 251).unwrap())
                 .collect();
-            let ticket = cuts.open(Box::new(Cursor::new(bytes.clone())), 0).ticket;
+            let ticket = cuts
+                .open(Box::new(Cursor::new(bytes.clone())), 0)
+                .snapshot_id;
             let mut read: Vec<u8> = Vec::new();
             loop {
                 let part = cuts.read_chunk(ticket, read.len() as u64).await.unwrap();
@@ -219,7 +223,7 @@ mod tests {
         let cuts = SnapshotReaders::default();
         let ticket = cuts
             .open(Box::new(Cursor::new(vec![0; CHUNK_BYTES * 2])), 0)
-            .ticket;
+            .snapshot_id;
         cuts.read_chunk(ticket, 0).await.unwrap();
         assert!(cuts.read_chunk(ticket, 0).await.is_err());
     }

@@ -105,7 +105,7 @@ impl ClusterObservation {
 
         // An unresponsive node is still a member of its Raft groups.
         let replica_count = report.is_none().then(|| self.replica_count(id));
-        let replicas = report.map_or(&[][..], |report| &report.copies);
+        let replicas = report.map_or(&[][..], |report| &report.replicas);
         let replicas = replicas
             .iter()
             .filter(|replica| replica.shard != ShardId::META);
@@ -176,15 +176,18 @@ impl ClusterObservation {
             return self.evaluate_unresponsive(id, node);
         };
 
-        let mut reasons = report.ailments.clone();
+        let mut reasons = report.problems.clone();
         let is_stopped = |replica: &&ReplicaReport| !replica.is_running();
-        for replica in report.copies.iter().filter(is_stopped) {
-            let detail = replica.damage.as_deref().unwrap_or("its group is stopped");
+        for replica in report.replicas.iter().filter(is_stopped) {
+            let detail = replica
+                .quarantine_reason
+                .as_deref()
+                .unwrap_or("its group is stopped");
             reasons.push(format!("shard {}: {detail}", replica.shard));
         }
         let is_lagging =
             |replica: &&ReplicaReport| self.lag(replica).is_some_and(|lag| lag > LAG_MAX);
-        let lagging = report.copies.iter().filter(is_lagging).count();
+        let lagging = report.replicas.iter().filter(is_lagging).count();
         if lagging > 0 {
             reasons.push(format!("{lagging} replicas are far behind"));
         }
@@ -273,7 +276,7 @@ impl ClusterObservation {
     fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &ReplicaReport)> {
         self.reports.iter().filter_map(move |(node, report)| {
             let replica = report
-                .copies
+                .replicas
                 .iter()
                 .find(|replica| replica.shard == shard)?;
             Some((*node, replica))
@@ -300,12 +303,18 @@ impl ClusterObservation {
 
         let planned: BTreeSet<NodeId> = assignment
             .into_iter()
-            .flat_map(|row| row.replicas.iter().chain(&row.learners).copied())
+            .flat_map(|assignment| {
+                assignment
+                    .replicas
+                    .iter()
+                    .chain(&assignment.learners)
+                    .copied()
+            })
             .collect();
         let owner = self.owner(id);
         let (voters, learners) = self.members(id).unwrap_or_else(|| {
-            let row = assignment.cloned().unwrap_or_default();
-            (row.replicas, row.learners)
+            let assignment = assignment.cloned().unwrap_or_default();
+            (assignment.replicas, assignment.learners)
         });
         let holders: BTreeSet<NodeId> = voters.iter().chain(&learners).copied().collect();
 
@@ -352,7 +361,7 @@ impl ClusterObservation {
             role: replica.role.clone(),
             applied: Some(replica.applied),
             lag: self.lag(replica),
-            damage: replica.damage.clone(),
+            damage: replica.quarantine_reason.clone(),
         }
     }
 
@@ -388,7 +397,7 @@ impl ClusterObservation {
         id: ShardId,
         voters: &[NodeId],
         holders: &BTreeSet<NodeId>,
-        plan: &BTreeSet<NodeId>,
+        planned: &BTreeSet<NodeId>,
     ) -> (ShardState, Vec<String>) {
         let replicas: BTreeMap<NodeId, &ReplicaReport> = self.replicas(id).collect();
         let is_running = |node: &&NodeId| {
@@ -402,7 +411,7 @@ impl ClusterObservation {
             .map(|node| {
                 match replicas
                     .get(node)
-                    .and_then(|replica| replica.damage.as_ref())
+                    .and_then(|replica| replica.quarantine_reason.as_ref())
                 {
                     Some(damage) => format!("node {node}: {damage}"),
                     None => format!("node {node} does not answer"),
@@ -457,11 +466,11 @@ impl ClusterObservation {
             let reasons = format!("it has {} of {target} replicas so far", voters.len());
             return (ShardState::Moving, vec![reasons]);
         }
-        if holders != plan {
-            let plan: Vec<_> = plan.iter().map(ToString::to_string).collect();
+        if holders != planned {
+            let planned: Vec<_> = planned.iter().map(ToString::to_string).collect();
             return (
                 ShardState::Moving,
-                vec![format!("replicas move to nodes {}", plan.join(", "))],
+                vec![format!("replicas move to nodes {}", planned.join(", "))],
             );
         }
         (ShardState::Ok, reasons)

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use umbel_core::{certificates::LONG_VALIDITY, time::Timestamp};
 
-use super::{ImportStore, describe, internal, retry, store::Record};
+use super::{ImportStore, describe, internal_error, retry, store::Record};
 use crate::error::ServiceError;
 
 fn receipt_key(id: &str) -> String {
@@ -41,14 +41,19 @@ impl ImportStore {
 
         let record = self.record(id).await?;
         let is_complete = pages.end == record.certificate_pages && !record.import.state.is_active();
-        let until = if is_complete {
+        let expires_at = if is_complete {
             record.import.expires_at.0
         } else {
             receipt_expiry(&record)
         };
         let expected = Some(downloaded.to_string());
-        self.swap(&receipt_key(id), expected, &pages.end.to_string(), until)
-            .await
+        self.swap(
+            &receipt_key(id),
+            expected,
+            &pages.end.to_string(),
+            expires_at,
+        )
+        .await
     }
 
     /// Treats a deletion after a complete download as confirmation that the keys are saved.
@@ -69,7 +74,7 @@ impl ImportStore {
     async fn downloaded_pages(&self, id: &str) -> Result<Option<usize>, ServiceError> {
         let receipt = self.read(&receipt_key(id)).await?;
         receipt
-            .map(|text| text.parse::<usize>().map_err(internal))
+            .map(|text| text.parse::<usize>().map_err(internal_error))
             .transpose()
     }
 }

@@ -98,6 +98,6 @@ fn concurrent_write() -> ServiceError {
         .with_detail("concurrent requests keep changing this record: retry")
 }
 
-fn internal(detail: impl std::fmt::Display) -> ServiceError {
+fn internal_error(detail: impl std::fmt::Display) -> ServiceError {
     ServiceError::new(Kind::Internal).with_detail(format!("the import failed: {detail}"))
 }

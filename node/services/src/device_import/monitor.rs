@@ -12,7 +12,7 @@ use umbel_core::{
 };
 
 use super::{
-    DeviceImport, DeviceImportState as State, ImportStore, describe, internal, retry,
+    DeviceImport, DeviceImportState as State, ImportStore, describe, internal_error, retry,
     store::{RETENTION, decode},
 };
 use crate::{error::ServiceError, time::Moment};
@@ -26,7 +26,8 @@ const ALERT_WINDOW: Duration = Duration::from_hours(24);
 struct Entry {
     id: String,
     /// The key of the caller's list, which holds the lease.
-    list: String,
+    #[serde(rename = "list")]
+    list_key: String,
     /// With `total`, recognizes a repeated file, even after cells were corrected.
     first_id: String,
     total: usize,
@@ -40,7 +41,7 @@ impl Entry {
     fn finding(&self, stored: Option<&DeviceImport>, now: Timestamp) -> Option<Finding> {
         let (problem, since) = match (&self.failure, stored) {
             (Some(problem), _) => (problem.clone(), self.updated_at),
-            (None, Some(import)) => (failure(import)?, import.updated_at),
+            (None, Some(import)) => (describe_failure(import)?, import.updated_at),
             (None, None) => ("stopped without a result".to_owned(), self.updated_at),
         };
         let summary = format!("device import {} {problem}", self.id);
@@ -49,7 +50,7 @@ impl Entry {
     }
 }
 
-fn failure(import: &DeviceImport) -> Option<String> {
+fn describe_failure(import: &DeviceImport) -> Option<String> {
     let failed = import.counts.failed;
     match import.state {
         State::Interrupted => Some(format!(
@@ -64,7 +65,7 @@ fn failure(import: &DeviceImport) -> Option<String> {
 }
 
 fn parse(stored: Option<&str>) -> Result<Vec<Entry>, ServiceError> {
-    serde_json::from_str(stored.unwrap_or("[]")).map_err(internal)
+    serde_json::from_str(stored.unwrap_or("[]")).map_err(internal_error)
 }
 
 /// Idempotent. A completed import replaces the earlier attempts with its file.
@@ -96,7 +97,7 @@ fn apply(entries: &mut Vec<Entry>, entry: &Entry, state: State) {
 
 impl ImportStore {
     /// Records the start or the end of an import.
-    pub(super) async fn monitor(
+    pub(super) async fn update_alert_state(
         &self,
         import: &DeviceImport,
         first_id: &str,
@@ -104,11 +105,11 @@ impl ImportStore {
         let now = self.services.clock.shared();
         let entry = &Entry {
             id: import.id.clone(),
-            list: self.key.clone(),
+            list_key: self.key.clone(),
             first_id: first_id.to_owned(),
             total: import.total,
             updated_at: now.into(),
-            failure: failure(import),
+            failure: describe_failure(import),
         };
         retry(move || {
             Box::pin(async move {
@@ -116,7 +117,7 @@ impl ImportStore {
                 let mut entries = parse(stored.as_deref())?;
                 apply(&mut entries, entry, import.state);
 
-                let text = serde_json::to_string(&entries).map_err(internal)?;
+                let text = serde_json::to_string(&entries).map_err(internal_error)?;
                 self.swap(KEY, stored, &text, now + RETENTION).await
             })
         })
@@ -132,14 +133,14 @@ pub(crate) async fn evaluate(router: &FleetRouter, now: Timestamp) -> Result<Eva
 }
 
 async fn findings(router: &FleetRouter, now: Timestamp) -> Result<Evaluation, ServiceError> {
-    let Ok(values) = router.kv() else {
+    let Ok(kv) = router.kv() else {
         return Ok(Evaluation::default());
     };
-    let mut entries = parse(Box::pin(values.get(KEY)).await?.as_deref())?;
+    let mut entries = parse(Box::pin(kv.get(KEY)).await?.as_deref())?;
     let mut imports = BTreeMap::new();
     for entry in &entries {
         if entry.failure.is_none() {
-            let list = Box::pin(values.get(&entry.list)).await?;
+            let list = Box::pin(kv.get(&entry.list_key)).await?;
             let record = decode(list.as_deref(), now)?
                 .into_iter()
                 .find(|record| record.import.id == entry.id);
@@ -149,7 +150,7 @@ async fn findings(router: &FleetRouter, now: Timestamp) -> Result<Evaluation, Se
 
     // An import can succeed and be deleted between the reads above.
     if imports.values().any(Option::is_none) {
-        entries = parse(Box::pin(values.get(KEY)).await?.as_deref())?;
+        entries = parse(Box::pin(kv.get(KEY)).await?.as_deref())?;
         entries.retain(|entry| entry.failure.is_some() || imports.contains_key(&entry.id));
     }
     Ok(entries
@@ -167,7 +168,7 @@ mod tests {
     fn running(id: usize) -> Entry {
         Entry {
             id: id.to_string(),
-            list: String::new(),
+            list_key: String::new(),
             first_id: "a".to_owned(),
             total: 1,
             updated_at: START.into(),

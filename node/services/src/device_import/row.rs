@@ -22,7 +22,7 @@ use umbel_pki::{SigningRequest, certificate_id};
 
 use super::{
     CertificateMode, DeviceChange, DeviceImportCertificate, DeviceImportRowStatus as RowStatus,
-    ImportOptions, ImportStore, concurrent_write, describe, internal, is_outage, retry,
+    ImportOptions, ImportStore, concurrent_write, describe, internal_error, is_outage, retry,
     run::BATCH_ROWS,
 };
 use crate::{
@@ -74,16 +74,16 @@ fn invalid(detail: impl Into<String>) -> ServiceError {
     ServiceError::new(Kind::InvalidRequest).with_detail(detail)
 }
 
-fn content(row: &DeviceRow) -> Result<&ValidRow, ServiceError> {
+fn valid_row(row: &DeviceRow) -> Result<&ValidRow, ServiceError> {
     row.content.as_ref().map_err(invalid)
 }
 
 /// Returns the row's patch without a change to an enrollment marker, which protects the ID from claims.
 fn patch_keeping_marker(row: &ValidRow, stored: &Attributes) -> Result<String, ServiceError> {
-    let mut patch: Value = serde_json::from_slice(&row.patch).map_err(internal)?;
+    let mut patch: Value = serde_json::from_slice(&row.patch).map_err(internal_error)?;
     // A marker starts with its date.
     let has_marker = stored
-        .free
+        .free_form
         .get(ENROLLMENT_ATTRIBUTE)
         .is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
     if has_marker && let Some(Value::Object(attributes)) = patch.get_mut("attributes") {
@@ -110,7 +110,7 @@ impl<'a> RowImporter<'a> {
     }
 
     pub(super) async fn preview(&self, row: &DeviceRow) -> Result<Plan, ServiceError> {
-        let row = content(row)?;
+        let row = valid_row(row)?;
         retry(|| self.plan(row).boxed()).await
     }
 
@@ -119,9 +119,9 @@ impl<'a> RowImporter<'a> {
         row: &DeviceRow,
         effects: &mut Effects,
     ) -> Result<RowStatus, ServiceError> {
-        let row = content(row)?;
-        let uncertain = OnceLock::new();
-        let plan = retry(|| self.write(row, &uncertain).boxed()).await?;
+        let row = valid_row(row)?;
+        let unconfirmed_plan = OnceLock::new();
+        let plan = retry(|| self.write(row, &unconfirmed_plan).boxed()).await?;
         let change = |verb, difference| DeviceChange {
             device: row.device.clone(),
             verb,
@@ -230,7 +230,7 @@ impl<'a> RowImporter<'a> {
         let marker = device
             .record
             .attributes
-            .free
+            .free_form
             .get(ENROLLMENT_ATTRIBUTE)
             .map_or("", String::as_str);
         let marked_id = marker.split(' ').nth(1).unwrap_or_default();
@@ -281,15 +281,15 @@ impl<'a> RowImporter<'a> {
     async fn write(
         &self,
         row: &ValidRow,
-        uncertain: &OnceLock<Plan>,
+        unconfirmed_plan: &OnceLock<Plan>,
     ) -> Result<Plan, ServiceError> {
         let plan = Box::pin(self.plan(row)).await?;
         if plan.status == RowStatus::Unchanged {
-            return Ok(uncertain.get().cloned().unwrap_or(plan));
+            return Ok(unconfirmed_plan.get().cloned().unwrap_or(plan));
         }
 
         let devices = &self.services.devices;
-        let written = if plan.revision.is_some() {
+        let result = if plan.revision.is_some() {
             let patched = devices
                 .patch(&row.device, plan.patch.clone().into(), plan.revision)
                 .await;
@@ -297,12 +297,12 @@ impl<'a> RowImporter<'a> {
         } else {
             devices.create(&row.device, plan.patch.clone().into()).await
         };
-        match written {
+        match result {
             Ok(_) => Ok(plan),
             Err(error) if is_race(&error) => Err(concurrent_write()),
             Err(error) => {
                 if matches!(error, EditError::Refused(_)) {
-                    uncertain.get_or_init(|| plan);
+                    unconfirmed_plan.get_or_init(|| plan);
                 }
                 Err(error.into())
             },
@@ -321,7 +321,10 @@ impl<'a> RowImporter<'a> {
         } else {
             let _guard = self.key_generation.lock().await;
             let key = issuer.new_key(plan.site.as_deref()).await?;
-            (key.signing_request().map_err(internal)?, Some(key.pem()))
+            (
+                key.signing_request().map_err(internal_error)?,
+                Some(key.pem()),
+            )
         };
 
         let order = SigningOrder {
@@ -352,7 +355,7 @@ pub(super) async fn mark_enrolled(
     import: &str,
     certificate: &DeviceImportCertificate,
 ) -> Result<(), ServiceError> {
-    let device = &DeviceId::parse(&certificate.device).map_err(internal)?;
+    let device = &DeviceId::parse(&certificate.device).map_err(internal_error)?;
     let marker = enrollment_marker(
         services.clock.wall(),
         &format!("{} {import}", certificate.id),
@@ -407,7 +410,7 @@ async fn may_issue(
     permissions: &Permissions,
     id: &str,
 ) -> Result<bool, ServiceError> {
-    let id = DeviceId::parse(id).map_err(internal)?;
+    let id = DeviceId::parse(id).map_err(internal_error)?;
     let Some(device) = services.devices.get(&id).await? else {
         return Ok(false);
     };

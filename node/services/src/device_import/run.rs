@@ -10,7 +10,7 @@ use tokio::{task::yield_now, time::sleep};
 use umbel_actors::{caller::RequestContext, ports::BoxFuture};
 use umbel_core::{
     access::{AccessScope, Area, Permissions, Verb},
-    certificates::shortened_validity,
+    certificates::shortened_validity_warning,
     device_import::{DeviceFile, DeviceRow},
     time::Timestamp,
 };
@@ -64,10 +64,10 @@ pub fn preview(
                             let expiry = services.issuer.signers.ca_expiry(plan.site.as_deref());
                             ca_expiry = ca_expiry.into_iter().chain(expiry).min();
                         }
-                        report(row, plan.status, plan.difference.after.unwrap_or_default())
+                        row_report(row, plan.status, plan.difference.after.unwrap_or_default())
                     },
                     Err(error) if is_outage(&error) => return Err(error),
-                    Err(error) => report(row, RowStatus::Failed, describe(&error)),
+                    Err(error) => row_report(row, RowStatus::Failed, describe(&error)),
                 };
                 counts.add_row(row.status);
                 let is_listed = match row.status {
@@ -103,7 +103,7 @@ fn skipped_note(counts: DeviceImportCounts, options: ImportOptions) -> Option<St
 fn expiry_note(services: &Services, options: ImportOptions, ca_expiry: Timestamp) -> String {
     let validity = options.validity.unwrap_or(services.issuer.validity.device);
     let now = services.clock.wall();
-    shortened_validity(validity, now, ca_expiry).map_or_else(
+    shortened_validity_warning(validity, now, ca_expiry).map_or_else(
         || {
             format!(
                 "The new certificates expire at {}.",
@@ -124,7 +124,10 @@ pub fn start(
     Box::pin(async move {
         require_ca(&store.services, options)?;
         let mut record = store.create(file.total).await?;
-        if let Err(error) = store.monitor(&record.import, &file.first_id).await {
+        if let Err(error) = store
+            .update_alert_state(&record.import, &file.first_id)
+            .await
+        {
             record.import.state = State::Interrupted;
             record.import.reason = Some(describe(&error));
             store.save(&mut record).await?;
@@ -163,7 +166,7 @@ async fn next_batch(file: &mut DeviceFile) -> Option<Vec<DeviceRow>> {
     (!batch.is_empty()).then_some(batch)
 }
 
-fn report(row: DeviceRow, status: RowStatus, detail: String) -> DeviceImportRow {
+fn row_report(row: DeviceRow, status: RowStatus, detail: String) -> DeviceImportRow {
     DeviceImportRow {
         line: row.line,
         id: row.id,
@@ -199,7 +202,11 @@ impl Job {
             State::Interrupted
         });
         // First, because a client can delete the import as soon as it has ended.
-        if let Err(error) = self.store.monitor(&record.import, &self.first_id).await {
+        if let Err(error) = self
+            .store
+            .update_alert_state(&record.import, &self.first_id)
+            .await
+        {
             tracing::warn!(import = %id, error = describe(&error), "cannot update the alert state of a device import");
         }
         if let Err(error) = self.store.save(&mut record).await {
@@ -267,7 +274,7 @@ impl Job {
         let mut outage = None;
         for (row, result) in batch.into_iter().zip(results) {
             let status = result.unwrap_or_else(|error| {
-                failures.push(report(row, RowStatus::Failed, describe(&error)));
+                failures.push(row_report(row, RowStatus::Failed, describe(&error)));
                 if is_outage(&error) {
                     outage = Some(error);
                 }

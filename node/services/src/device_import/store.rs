@@ -16,7 +16,7 @@ use umbel_pki::sha256_hex;
 
 use super::{
     DeviceImport, DeviceImportCertificate, DeviceImportCounts, DeviceImportRow,
-    DeviceImportState as State, concurrent_write, internal, retry,
+    DeviceImportState as State, concurrent_write, internal_error, retry,
 };
 use crate::{
     Services,
@@ -45,7 +45,7 @@ enum Series {
 }
 
 impl Record {
-    const fn pages(&self, series: Series) -> usize {
+    const fn page_count(&self, series: Series) -> usize {
         match series {
             Series::Failures => self.failure_pages,
             Series::Certificates => self.certificate_pages,
@@ -120,7 +120,7 @@ impl ImportStore {
         let mut deletions = Vec::new();
         for series in [Series::Certificates, Series::Failures] {
             // An interrupted import can have written one more page than it counted.
-            for page in 0..=record.pages(series) {
+            for page in 0..=record.page_count(series) {
                 deletions.push(self.delete_page(record.page_key(series, page)).boxed());
             }
         }
@@ -215,7 +215,7 @@ impl ImportStore {
         let expires_at = record.import.expires_at.0;
         if !failures.is_empty() {
             let key = record.page_key(Series::Failures, record.failure_pages);
-            let page = serde_json::to_string(failures).map_err(internal)?;
+            let page = serde_json::to_string(failures).map_err(internal_error)?;
             retry(|| self.swap(&key, None, &page, expires_at)).await?;
             record.failure_pages += 1;
         }
@@ -225,14 +225,15 @@ impl ImportStore {
                 self.open_receipt(record).await?;
             }
             let key = record.page_key(Series::Certificates, record.certificate_pages);
-            let plaintext = serde_json::to_string(certificates).map_err(internal)?;
+            let plaintext = serde_json::to_string(certificates).map_err(internal_error)?;
             let page = self
                 .services
                 .issuer
                 .signers
                 .cipher()
                 .and_then(|cipher| cipher.encrypt(&key, &plaintext));
-            let page = page.ok_or_else(|| internal("the private keys cannot be encrypted"))?;
+            let page =
+                page.ok_or_else(|| internal_error("the private keys cannot be encrypted"))?;
             retry(|| self.swap(&key, None, &page, expires_at)).await?;
             record.certificate_pages += 1;
             record.import.counts.certificates += certificates.len();
@@ -248,7 +249,7 @@ impl ImportStore {
     ) -> Result<ResultPage<T>, ServiceError> {
         let record = self.record(id).await?;
         let mut items = Vec::new();
-        for page in from..record.pages(series) {
+        for page in from..record.page_count(series) {
             if items.len() >= RESPONSE_ITEMS {
                 return Ok(ResultPage {
                     items,
@@ -266,12 +267,12 @@ impl ImportStore {
             let text = text.ok_or_else(|| {
                 conflict(format!("the results of import {id} were deleted, or lost in a restore: import the file again, and reissue its certificates"))
             })?;
-            items.extend(serde_json::from_str::<Vec<T>>(&text).map_err(internal)?);
+            items.extend(serde_json::from_str::<Vec<T>>(&text).map_err(internal_error)?);
         }
         Ok(ResultPage {
             items,
             next: None,
-            pages: from..record.pages(series),
+            pages: from..record.page_count(series),
         })
     }
 
@@ -305,7 +306,7 @@ impl ImportStore {
                 let mut records = decode(stored.as_deref(), now)?;
                 let result = change(&mut records)?;
 
-                let text = serde_json::to_string(&records).map_err(internal)?;
+                let text = serde_json::to_string(&records).map_err(internal_error)?;
                 self.swap(&self.key, stored, &text, now + RETENTION).await?;
                 Ok(result)
             })
@@ -318,8 +319,8 @@ impl ImportStore {
         key: &'a str,
     ) -> BoxFuture<'a, Result<Option<String>, ServiceError>> {
         Box::pin(async move {
-            let values = self.services.fleet.kv()?;
-            Ok(Box::pin(values.get(key)).await?)
+            let kv = self.services.fleet.kv()?;
+            Ok(Box::pin(kv.get(key)).await?)
         })
     }
 
@@ -328,11 +329,12 @@ impl ImportStore {
         key: &'a str,
         expected: Option<String>,
         value: &'a str,
-        until: Timestamp,
+        expires_at: Timestamp,
     ) -> BoxFuture<'a, Result<(), ServiceError>> {
         Box::pin(async move {
-            let values = self.services.fleet.kv()?;
-            let stored = Box::pin(values.swap(key, expected, value.to_owned(), until)).await?;
+            let kv = self.services.fleet.kv()?;
+            let stored =
+                Box::pin(kv.compare_and_swap(key, expected, value.to_owned(), expires_at)).await?;
             if stored.unwrap_or_default() == value {
                 Ok(())
             } else {
@@ -356,7 +358,7 @@ fn list_key(catalog: &Catalog, owner: &str) -> String {
 fn credential_of(catalog: &Catalog, owner: &str) -> Option<String> {
     if let Some(token) = owner.strip_prefix("token:") {
         let name = Name::parse(token).ok()?;
-        return Token::from_resource(catalog.get(catalog::Kind::Token, &name)?)?.secret;
+        return Token::from_resource(catalog.get(catalog::Kind::Token, &name)?)?.secret_hash;
     }
 
     let name = User::parse_name(owner)?;
@@ -364,7 +366,7 @@ fn credential_of(catalog: &Catalog, owner: &str) -> Option<String> {
     let identity = user
         .identity
         .map(|(issuer, subject)| format!("{issuer} {subject}"));
-    identity.or(user.password)
+    identity.or(user.password_hash)
 }
 
 pub(super) fn new_record(total: usize, now: Timestamp) -> Record {
@@ -388,7 +390,7 @@ pub(super) fn new_record(total: usize, now: Timestamp) -> Record {
 
 pub(super) fn decode(stored: Option<&str>, now: Timestamp) -> Result<Vec<Record>, ServiceError> {
     let mut records: Vec<Record> =
-        serde_json::from_str(stored.unwrap_or("[]")).map_err(internal)?;
+        serde_json::from_str(stored.unwrap_or("[]")).map_err(internal_error)?;
     records.retain(|record| record.import.expires_at.0 > now);
     for Record { import, .. } in &mut records {
         if import.state.is_active() && now.since(import.updated_at.0) > LEASE {

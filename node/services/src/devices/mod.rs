@@ -106,7 +106,7 @@ impl DeviceService {
     }
 
     /// The attributes that a recently deleted device had.
-    pub fn deleted<'a>(
+    pub fn deleted_attributes<'a>(
         &'a self,
         id: &'a DeviceId,
     ) -> BoxFuture<'a, Result<Option<umbel_core::device::Attributes>, Refused>> {
@@ -138,7 +138,7 @@ impl DeviceService {
     /// Makes a type that this node has just acknowledged visible before the reload task runs.
     fn refresh_contracts(&self) {
         let types = || self.catalog.read(|catalog| catalog.snapshot(Kind::Type));
-        self.router.local().adopt_contracts(types);
+        self.router.local().reload_contracts(types);
     }
 
     /// Named shadows of a device, in name order.
@@ -155,7 +155,7 @@ impl DeviceService {
     pub fn configurations(&self) -> Arc<ConfigPlan> {
         let fleet = self.router.local();
         // Refresh first, so that a change that was just acknowledged is visible.
-        fleet.adopt_configurations(|| self.catalog.read(resources));
+        fleet.reload_configurations(|| self.catalog.read(resources));
         fleet.configurations()
     }
 }

@@ -59,7 +59,7 @@ impl DeviceService {
         sites: Vec<String>,
     ) -> BoxFuture<'a, Result<Vec<Option<u64>>, Refused>> {
         Box::pin(async move {
-            let counts = self.router.devices_at(sites.clone()).await?;
+            let counts = self.router.count_devices_at_sites(sites.clone()).await?;
             let counts = sites
                 .iter()
                 .zip(counts)
@@ -218,7 +218,7 @@ impl DeviceService {
         }
         match self.find(scope, id).await? {
             Some(device) => {
-                history.restrict(query_subject(&device), &scope.0, caller::author().as_ref())
+                history.restrict(query_subject(&device), &scope.0, caller::author().as_ref());
             },
             None => *history = History::default(),
         }

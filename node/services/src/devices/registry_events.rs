@@ -178,11 +178,11 @@ fn thing_events(
             .into_iter()
             .collect()
     });
-    let types = diff_sets(&types).map(|(kind, operation)| Event {
+    let types = diff_sets(&types).map(|(device_type, operation)| Event {
         category: EventType::ThingTypeAssociation,
-        subject: format!("thingTypeAssociation/thing/{name}/thingType/{kind}"),
+        subject: format!("thingTypeAssociation/thing/{name}/thingType/{device_type}"),
         operation,
-        details: json!({ "thingId": thing_id, "thingName": name, "thingTypeName": kind }),
+        details: json!({ "thingId": thing_id, "thingName": name, "thingTypeName": device_type }),
     });
 
     let groups = attributes.map(|attributes| {

@@ -35,7 +35,7 @@ impl DeviceService {
             let value = as_patch(&device.record.attributes).to_string();
             let old = store.get(&key).await?;
             let expires_at = self.clock.shared() + RETENTION;
-            store.swap(&key, old, value, expires_at).await?;
+            store.compare_and_swap(&key, old, value, expires_at).await?;
         }
         Ok(())
     }

@@ -95,15 +95,15 @@ fn describe(error: impl std::fmt::Display) -> String {
 /// Lists an event's files on a node, each with the attachments that it holds now.
 fn files_on(event: &Event, node: NodeId) -> Vec<(DeviceId, Replacement)> {
     let files = event.files().into_iter();
-    let files = files.filter(|file| file.place == MediaLocation::Node(node));
+    let files = files.filter(|file| file.location == MediaLocation::Node(node));
     let files = files.map(|old| {
-        let mut attachments = event.known.attachments.clone();
+        let mut attachments = event.merged.attachments.clone();
         attachments.retain(|_, attachment| attachment.file == old);
         (
             event.device.clone(),
             Replacement {
-                event: event.number,
-                old,
+                event_number: event.number,
+                old_file: old,
                 attachments,
             },
         )
@@ -134,7 +134,9 @@ impl NodeRpc for AdoptFiles {
 
 impl EventService {
     async fn adopt(&self, AdoptFiles { shard, files }: AdoptFiles) -> Result<u64, String> {
-        let copy_results = files.iter().map(|(device, file)| self.copy(device, file));
+        let copy_results = files
+            .iter()
+            .map(|(device, file)| self.copy_file(device, file));
         let copy_results = join_all(copy_results.collect::<Vec<_>>()).await;
 
         let mut replacements = Vec::new();
@@ -152,7 +154,7 @@ impl EventService {
                 },
                 // It expired meanwhile, or was lost earlier.
                 Err(MediaError::Gone) => {
-                    tracing::info!(%device, file = %file.old.id, "a media file to take over no longer exists");
+                    tracing::info!(%device, file = %file.old_file.id, "a media file to take over no longer exists");
                 },
                 Err(error) => failure = Some(error.to_string()),
             }
@@ -164,11 +166,15 @@ impl EventService {
         failure.map_or(Ok(referenced.len() as u64), Err)
     }
 
-    async fn copy(&self, device: &DeviceId, file: &Replacement) -> Result<StoredFile, MediaError> {
-        let mut upload = self.media().upload_copy(device, file.old.id).await?;
+    async fn copy_file(
+        &self,
+        device: &DeviceId,
+        file: &Replacement,
+    ) -> Result<StoredFile, MediaError> {
+        let mut upload = self.media().upload_copy(device, file.old_file.id).await?;
         for (name, attachment) in &file.attachments {
             upload.begin(name, &attachment.content_type);
-            let mut chunks = pin!(self.chunks(file.old, attachment.offset, attachment.size));
+            let mut chunks = pin!(self.chunks(file.old_file, attachment.offset, attachment.size));
             while let Some(chunk) = chunks.try_next().await? {
                 upload = upload.put(chunk).await?;
             }

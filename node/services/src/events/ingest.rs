@@ -48,7 +48,7 @@ impl EventService {
         let prepare = |incoming: ParsedEvent| async move {
             let (part, files) = incoming?;
             part.check().map_err(|error| error.to_string())?;
-            match store(self.media(), device, files).await {
+            match store_attachments(self.media(), device, files).await {
                 Err(error @ MediaError::TooLarge(_)) => Err(error.to_string()),
                 stored => Ok((part, stored)),
             }
@@ -83,7 +83,7 @@ impl EventService {
     }
 }
 
-async fn store(
+async fn store_attachments(
     media: &Media,
     device: &DeviceId,
     files: Vec<InlineAttachment>,

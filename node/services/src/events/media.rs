@@ -134,17 +134,17 @@ impl LocalMedia {
         let _guard = self.collect_lock.lock().await;
         let store = self.router.event_store()?;
         while self
-            .collect_some(&store, MediaLocation::Node(self.nodes.me()))
+            .collect_batch(&store, MediaLocation::Node(self.nodes.me()))
             .await?
         {}
         if self.files.storage_location() == MediaLocation::Bucket {
-            while self.collect_some(&store, MediaLocation::Bucket).await? {}
+            while self.collect_batch(&store, MediaLocation::Bucket).await? {}
         }
         Ok(())
     }
 
     /// Deletes one batch. Returns whether it had any files.
-    async fn collect_some(
+    async fn collect_batch(
         &self,
         store: &EventStore,
         location: MediaLocation,
@@ -160,10 +160,7 @@ impl LocalMedia {
         let collect_shard = |(shard, ids): (_, Vec<_>)| async move {
             let files: Vec<_> = ids
                 .into_iter()
-                .map(|id| MediaFile {
-                    id,
-                    place: location,
-                })
+                .map(|id| MediaFile { id, location })
                 .collect();
             for file in &files {
                 self.files.delete(*file).await?;

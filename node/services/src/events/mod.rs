@@ -78,7 +78,7 @@ impl EventService {
         for (index, file, part) in uploads {
             let outcome = written.outcomes.get(index);
             let existed = matches!(outcome, Some(Outcome::Merged | Outcome::Unchanged));
-            let is_stored = part.attachments.len() == 1 && written.held.contains(&file);
+            let is_stored = part.attachments.len() == 1 && written.referenced.contains(&file);
             if existed && !is_stored {
                 repairs.push(Box::pin(self.repair(device, part)));
             }
@@ -86,10 +86,10 @@ impl EventService {
         let mut repairs = stream::iter(repairs).buffer_unordered(REPAIR_CONCURRENCY);
         // After an error, the cleanup task finds out which files are referenced.
         while let Some(referenced) = repairs.try_next().await? {
-            written.held.extend(referenced);
+            written.referenced.extend(referenced);
         }
 
-        resolve(files, &written.held).await;
+        resolve(files, &written.referenced).await;
         Ok(Some(written.outcomes))
     }
 
@@ -109,20 +109,20 @@ impl EventService {
         &self,
         file: MediaFile,
         offset: u64,
-        bytes: u64,
+        length: u64,
     ) -> impl Stream<Item = Result<Bytes, MediaError>> + Send + use<> {
         let cluster = self.cluster.clone();
-        let end = offset.saturating_add(bytes);
+        let end = offset.saturating_add(length);
         stream::try_unfold(offset, move |offset| {
             let cluster = cluster.clone();
             async move {
                 let remaining = usize::try_from(end - offset).unwrap_or(usize::MAX);
-                let bytes = remaining.min(CHUNK_BYTES_MAX);
-                if bytes == 0 {
+                let length = remaining.min(CHUNK_BYTES_MAX);
+                if length == 0 {
                     return Ok(None);
                 }
-                let chunk = cluster.read_media(file, offset, bytes).await?;
-                Ok(Some((chunk, offset + bytes as u64)))
+                let chunk = cluster.read_media(file, offset, length).await?;
+                Ok(Some((chunk, offset + length as u64)))
             }
         })
     }

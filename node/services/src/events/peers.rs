@@ -32,13 +32,13 @@ impl ClusterService {
         &self,
         file: MediaFile,
         offset: u64,
-        bytes: usize,
+        length: usize,
     ) -> BoxFuture<'_, Result<Bytes, MediaError>> {
         Box::pin(async move {
-            let node = match file.place {
+            let node = match file.location {
                 MediaLocation::Node(node) if node != self.0.nodes.me() => node,
                 MediaLocation::Node(_) | MediaLocation::Bucket => {
-                    return self.media().read(file, offset, bytes).await;
+                    return self.media().read(file, offset, length).await;
                 },
             };
 
@@ -48,11 +48,11 @@ impl ClusterService {
                 return Err(MediaError::Gone);
             }
 
-            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+            let length = u32::try_from(length).unwrap_or(u32::MAX);
             let request = ReadMedia {
                 file,
                 offset,
-                bytes,
+                length,
             };
             match self.call(node, request, RPC_TIMEOUT).await {
                 Ok(chunk) => chunk.ok_or(MediaError::Gone),
@@ -105,7 +105,8 @@ impl Variant<MediaResponse> for Option<Bytes> {
 pub(crate) struct ReadMedia {
     pub(crate) file: MediaFile,
     pub(crate) offset: u64,
-    pub(crate) bytes: u32,
+    #[serde(rename = "bytes")]
+    pub(crate) length: u32,
 }
 
 impl NodeRpc for ReadMedia {
@@ -114,7 +115,7 @@ impl NodeRpc for ReadMedia {
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         let read = cluster
             .media()
-            .read(self.file, self.offset, self.bytes as usize);
+            .read(self.file, self.offset, self.length as usize);
         match Box::pin(read).await {
             Ok(chunk) => Ok(Some(chunk)),
             Err(MediaError::Gone) => Ok(None),

@@ -26,7 +26,7 @@ impl EventService {
 
         let mut replacements = Vec::new();
         for replacement in Replacement::for_repeated(&event, &part) {
-            if self.is_needed(&event, &replacement).await? {
+            if self.needs_replacement(&event, &replacement).await? {
                 replacements.push(replacement);
             }
         }
@@ -34,7 +34,7 @@ impl EventService {
             return Ok(Vec::new());
         }
 
-        let shard = self.store.shard_of(device);
+        let shard = self.store.device_shard(device);
         let referenced = self.store.replace_attachments(shard, replacements).await?;
         if referenced.is_empty() {
             let detail = "the lost attachment was not replaced, because its event changed meanwhile or the \
@@ -45,13 +45,14 @@ impl EventService {
     }
 
     /// Reads the last byte of the stored attachments, which also detects a truncated file.
-    async fn is_needed(
+    async fn needs_replacement(
         &self,
         event: &Event,
         replacement: &Replacement,
     ) -> Result<bool, MediaError> {
         let pairs = replacement.attachments.iter();
-        let pairs = pairs.filter_map(|(name, new)| Some((event.known.attachments.get(name)?, new)));
+        let pairs =
+            pairs.filter_map(|(name, new)| Some((event.merged.attachments.get(name)?, new)));
         let pairs: Vec<_> = pairs.collect();
         let end = pairs.iter().map(|(old, _)| old.offset + old.size).max();
         let Some(last_offset) = end.and_then(|end| end.checked_sub(1)) else {
@@ -60,7 +61,7 @@ impl EventService {
 
         match self
             .cluster
-            .read_media(replacement.old, last_offset, 1)
+            .read_media(replacement.old_file, last_offset, 1)
             .await
         {
             Ok(_) => Ok(false),

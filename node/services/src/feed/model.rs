@@ -118,7 +118,7 @@ impl From<&FleetEvent> for Event {
 
         Self {
             sequence: event.seq,
-            mark: event.mark,
+            mark: event.log_mark,
             at: event.at.into(),
             client: event.device.as_str().to_owned(),
             change,

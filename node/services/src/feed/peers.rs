@@ -61,7 +61,7 @@ async fn poll_events(fleet: &LocalFleet, from: Option<u64>) -> EventBatch {
 pub(super) fn subscribe_to_peers(cluster: ClusterService) -> EventStream {
     let (sender, receiver) = mpsc::channel(BUFFERED_EVENTS_MAX);
     let mut tasks = JoinSet::new();
-    tasks.spawn(critical("feed_peers", listen(cluster, sender)));
+    tasks.spawn(critical("feed_peers", follow_peers(cluster, sender)));
     // Dropping the stream aborts its tasks.
     let state = (receiver, tasks);
     Box::pin(stream::unfold(state, async |(mut receiver, tasks)| {
@@ -70,28 +70,28 @@ pub(super) fn subscribe_to_peers(cluster: ClusterService) -> EventStream {
     }))
 }
 
-async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
+async fn follow_peers(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
     let mut changes = cluster.0.nodes.changes();
     let mut tasks = JoinSet::new();
     let mut followers: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
-    let mut is_late = false;
-    let mut repairs = cluster.repair_count();
+    let mut joined_late = false;
+    let mut repair_count = cluster.repair_count();
 
     loop {
         // A repair can undo changes that readers have seen.
-        let previous = std::mem::replace(&mut repairs, cluster.repair_count());
-        if previous != repairs && sender.send(GAP).await.is_err() {
+        let previous = std::mem::replace(&mut repair_count, cluster.repair_count());
+        if previous != repair_count && sender.send(GAP).await.is_err() {
             return;
         }
 
         followers.retain(|_, task| !task.is_finished());
         for peer in cluster.0.nodes.peers() {
             if peer.reachability == Reachability::Connected && !followers.contains_key(&peer.node) {
-                let task = follow(cluster.clone(), peer.node, is_late, sender.clone());
+                let task = follow_peer(cluster.clone(), peer.node, joined_late, sender.clone());
                 followers.insert(peer.node, tasks.spawn(critical("feed_follower", task)));
             }
         }
-        is_late = true;
+        joined_late = true;
 
         if changes.changed().await.is_err() {
             return;
@@ -101,10 +101,10 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
 
 /// Polls one node until it leaves the cluster or the receiver is dropped.
 /// With `is_late`, the node was unreachable when the stream began.
-async fn follow(
+async fn follow_peer(
     cluster: ClusterService,
     node: NodeId,
-    is_late: bool,
+    joined_late: bool,
     sender: mpsc::Sender<FeedItem>,
 ) {
     let mut from = None;
@@ -124,7 +124,7 @@ async fn follow(
             continue;
         };
 
-        let has_missed_start = from.is_none() && (is_late || is_failing);
+        let has_missed_start = from.is_none() && (joined_late || is_failing);
         from = Some(response.next);
         is_failing = false;
 

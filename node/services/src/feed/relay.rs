@@ -89,14 +89,14 @@ enum Entry {
 
 struct Ring {
     entries: VecDeque<Entry>,
-    next: u64,
+    next_sequence: u64,
     readers: usize,
-    pump: Option<JoinHandle<()>>,
+    forward_task: Option<JoinHandle<()>>,
 }
 
 impl Ring {
     fn first(&self) -> u64 {
-        self.next - self.entries.len() as u64
+        self.next_sequence - self.entries.len() as u64
     }
 
     fn push(&mut self, entry: Entry) -> u64 {
@@ -104,14 +104,14 @@ impl Ring {
             self.entries.pop_front();
         }
         self.entries.push_back(entry);
-        self.next += 1;
-        self.next
+        self.next_sequence += 1;
+        self.next_sequence
     }
 
     /// Clears the buffer and skips a number, so that older cursors get a lag notice.
     fn reset(&mut self) {
         self.entries.clear();
-        self.next += 1;
+        self.next_sequence += 1;
     }
 }
 
@@ -124,15 +124,15 @@ pub(super) struct Relay {
 impl Relay {
     /// Starts the sequence at the wall clock, so that it increases across restarts.
     pub(super) fn new(now: Timestamp) -> Arc<Self> {
-        let next = now.millis().saturating_mul(1000);
+        let next_sequence = now.millis().saturating_mul(1000);
         Arc::new(Self {
             ring: Mutex::new(Ring {
                 entries: VecDeque::new(),
-                next,
+                next_sequence,
                 readers: 0,
-                pump: None,
+                forward_task: None,
             }),
-            latest: watch::Sender::new(next),
+            latest: watch::Sender::new(next_sequence),
         })
     }
 
@@ -145,13 +145,20 @@ impl Relay {
     ) -> EventStream {
         let mut ring = self.ring.lock();
         ring.readers += 1;
-        if ring.pump.as_ref().is_none_or(JoinHandle::is_finished) {
+        if ring
+            .forward_task
+            .as_ref()
+            .is_none_or(JoinHandle::is_finished)
+        {
             ring.reset();
             let relay = Arc::downgrade(self);
             let sources = sources();
-            ring.pump = Some(tokio::spawn(critical("feed_relay", pump(relay, sources))));
+            ring.forward_task = Some(tokio::spawn(critical(
+                "feed_relay",
+                forward_sources(relay, sources),
+            )));
         }
-        let position = after.map_or(ring.next, |sequence| sequence.saturating_add(1));
+        let position = after.map_or(ring.next_sequence, |sequence| sequence.saturating_add(1));
         drop(ring);
 
         let reader = Reader {
@@ -165,7 +172,7 @@ impl Relay {
     }
 
     pub(super) fn position(&self) -> u64 {
-        self.ring.lock().next
+        self.ring.lock().next_sequence
     }
 
     pub(super) fn events_since_gap(&self) -> Vec<Event> {
@@ -184,7 +191,7 @@ impl Relay {
         let mut ring = self.ring.lock();
         let next = match item {
             FeedItem::Event(mut event) => {
-                event.sequence = ring.next;
+                event.sequence = ring.next_sequence;
                 ring.push(Entry::Event(Box::new(event)))
             },
             FeedItem::Lagged { .. } => ring.push(Entry::Gap),
@@ -198,7 +205,7 @@ impl Relay {
     }
 }
 
-async fn pump(relay: Weak<Relay>, sources: Vec<EventStream>) {
+async fn forward_sources(relay: Weak<Relay>, sources: Vec<EventStream>) {
     let mut merged = stream::select_all(sources);
     let mut idle_since: Option<Instant> = None;
     loop {
@@ -232,22 +239,22 @@ impl Reader {
     async fn next(&mut self) -> Option<FeedItem> {
         loop {
             self.latest.borrow_and_update();
-            if let Some(item) = self.ready() {
+            if let Some(item) = self.try_next() {
                 return Some(item);
             }
             self.latest.changed().await.ok()?;
         }
     }
 
-    fn ready(&mut self) -> Option<FeedItem> {
+    fn try_next(&mut self) -> Option<FeedItem> {
         let ring = self.relay.ring.lock();
         let first = ring.first();
-        if self.position < first || self.position > ring.next {
+        if self.position < first || self.position > ring.next_sequence {
             // The cursor is too old, or comes from another node whose clock is ahead.
             let next = if self.position < first {
                 first
             } else {
-                ring.next
+                ring.next_sequence
             };
             self.position = next;
             return Some(FeedItem::Lagged { next });

@@ -106,7 +106,7 @@ impl FeedService {
             principal,
             options,
             progress_id: String::new(),
-            live: self.events(after),
+            live_events: self.events(after),
             heads: heads.boxed(),
             run_id: self.run_id.clone(),
             live_sequence: after.unwrap_or_else(|| self.position().saturating_sub(1)),
@@ -115,7 +115,7 @@ impl FeedService {
             shards: BTreeMap::new(),
             to_replay: BTreeSet::new(),
             replayed_presence: BTreeMap::new(),
-            ready: VecDeque::new(),
+            ready_frames: VecDeque::new(),
         };
 
         Box::pin(async move {
@@ -144,7 +144,7 @@ struct Reader {
     options: StreamOptions,
     /// The ID at the previous check of the heads.
     progress_id: String,
-    live: EventStream,
+    live_events: EventStream,
     heads: BoxStream<'static, ByShard<Position>>,
     run_id: String,
     live_sequence: u64,
@@ -155,7 +155,7 @@ struct Reader {
     to_replay: BTreeSet<ShardId>,
     /// Keeps a late `stale`, which is not in the log, from following a newer presence.
     replayed_presence: BTreeMap<String, Timestamp>,
-    ready: VecDeque<Frame>,
+    ready_frames: VecDeque<Frame>,
 }
 
 impl Reader {
@@ -177,14 +177,14 @@ impl Reader {
     }
 
     async fn next(&mut self) -> Option<Frame> {
-        while self.ready.is_empty() {
+        while self.ready_frames.is_empty() {
             if !self.to_replay.is_empty() {
                 self.replay().await;
                 continue;
             }
             tokio::select! {
                 biased;
-                item = self.live.next() => match item? {
+                item = self.live_events.next() => match item? {
                     FeedItem::Event(event) if self.options.is_resumable => self.on_event(event),
                     FeedItem::Event(event) => self.forward(event),
                     FeedItem::Lagged { next } if self.options.is_resumable => self.on_lag(next),
@@ -193,7 +193,7 @@ impl Reader {
                 heads = self.heads.next() => self.on_heads(heads?),
             }
         }
-        self.ready.pop_front()
+        self.ready_frames.pop_front()
     }
 
     /// Sends a live event of a stream without replay, after a notice if its mark shows a gap.
@@ -312,7 +312,7 @@ impl Reader {
         let id = self.id();
         if self.sends_cursor() && id != self.progress_id {
             self.progress_id.clone_from(&id);
-            self.ready.push_back(Frame {
+            self.ready_frames.push_back(Frame {
                 id,
                 item: None,
                 is_replayed: false,
@@ -411,7 +411,7 @@ impl Reader {
         }
 
         let id = self.id();
-        self.ready.push_back(Frame {
+        self.ready_frames.push_back(Frame {
             id,
             item: Some(item),
             is_replayed,

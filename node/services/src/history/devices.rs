@@ -81,8 +81,8 @@ impl StoredDevices {
         reader: &mut HistoryReader<'_>,
     ) -> Result<Vec<String>, ServiceError> {
         let mut merged = QueryResult::default();
-        let mut unread = std::mem::take(&mut self.ranges);
-        while let Some(range) = unread.pop() {
+        let mut unread_ranges = std::mem::take(&mut self.ranges);
+        while let Some(range) = unread_ranges.pop() {
             let query = Query::Devices {
                 range,
                 after: self.after.clone(),
@@ -93,7 +93,7 @@ impl StoredDevices {
                 merged.merge(result, &query);
                 self.ranges.push(range);
             } else {
-                unread.extend(split_in_half(range).ok_or_else(too_large)?);
+                unread_ranges.extend(split_in_half(range).ok_or_else(too_large)?);
             }
         }
         Ok(merged.into_devices())

@@ -28,7 +28,7 @@ impl LocalHistory {
     /// Keeps the files unchanged while they are copied to another node.
     pub(crate) fn pause(&self, is_paused: bool) {
         if let Some(inherited) = &self.inherited {
-            inherited.pause(is_paused);
+            inherited.set_paused(is_paused);
         }
     }
 
@@ -83,7 +83,10 @@ impl ClusterService {
     }
 
     /// Returns the store with the history of `origin`, if this node holds it.
-    pub(super) async fn held_store(&self, origin: NodeId) -> Result<Option<Arc<History>>, String> {
+    pub(super) async fn local_store_of(
+        &self,
+        origin: NodeId,
+    ) -> Result<Option<Arc<History>>, String> {
         let history = &self.0.history;
         let holder = self.0.control_plane.map().history_holder(origin);
         if holder != Some(self.0.nodes.me()) || history.inherited.is_none() {
@@ -248,7 +251,7 @@ impl NodeRpc for SealCopy {
             return Ok(());
         }
         history
-            .with_inherited(move |stores| stores.seal(self.origin.0, &self.files))
+            .with_inherited(move |stores| stores.finalize_copy(self.origin.0, &self.files))
             .await
     }
 }

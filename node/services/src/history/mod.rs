@@ -96,8 +96,8 @@ impl LocalHistory {
 
         if let Some(store) = &store {
             let recorder = Arc::new(Recorder::new(Arc::clone(store), clickhouse.clone()));
-            fleet.record_to(Arc::clone(&recorder) as _);
-            fleet.observe(recorder);
+            fleet.attach_history(Arc::clone(&recorder) as _);
+            fleet.attach_observer(recorder);
         }
 
         let spool = data_dir.join(ClickHouseSettings::SPOOL_FOLDER);

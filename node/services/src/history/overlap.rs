@@ -74,7 +74,11 @@ pub(super) async fn subtract_copies<'a>(
         };
         let [originals, candidates] = read_both(page.clone()).await?;
         let boundary = boundary_originals(&page, &originals, &candidates, read_both).await?;
-        after = originals.cut.into_iter().chain(candidates.cut).min();
+        after = originals
+            .truncated_at
+            .into_iter()
+            .chain(candidates.truncated_at)
+            .min();
         for sample in &candidates.samples {
             let is_on_page = after.is_none_or(|cutoff| sample.position <= cutoff);
             if is_on_page && (originals.has_sample(sample) || boundary.has_sample(sample)) {
@@ -105,33 +109,31 @@ async fn boundary_originals<'a>(
     };
 
     let mut originals = QueryResult::default();
-    for end in [*after, embedded.cut] {
-        let Some(end) = end else { continue };
-        if !remote
-            .samples
-            .iter()
-            .any(|sample| (sample.position.device, sample.position.at) == (end.device, end.at))
-        {
+    for boundary in [*after, embedded.truncated_at] {
+        let Some(boundary) = boundary else { continue };
+        if !remote.samples.iter().any(|sample| {
+            (sample.position.device, sample.position.at) == (boundary.device, boundary.at)
+        }) {
             continue;
         }
 
         let point_query = Query::Samples {
             devices: devices
-                .get(end.device as usize)
+                .get(boundary.device as usize)
                 .cloned()
                 .into_iter()
                 .collect(),
             metrics: metrics.clone(),
             range: TimeRange {
-                from: end.at,
-                to: Timestamp::from_millis(end.at.millis().saturating_add(1)),
+                from: boundary.at,
+                to: Timestamp::from_millis(boundary.at.millis().saturating_add(1)),
             },
             after: None,
             limit: PAGE,
         };
         let [embedded_result, _] = read_both(point_query).await?;
         for mut sample in embedded_result.samples {
-            sample.position.device = end.device;
+            sample.position.device = boundary.device;
             originals.samples.push(sample);
         }
     }
@@ -222,7 +224,7 @@ mod tests {
                 Query::Samples { range, after, .. }
                     if (range.from..range.to).contains(&at) && Some(position) > *after =>
                 {
-                    one.cut = Some(position);
+                    one.truncated_at = Some(position);
                     one.samples.push(Sample {
                         position,
                         metric: "t".into(),
@@ -273,7 +275,7 @@ mod tests {
                         .iter()
                         .map(|sample| sample.position.at.millis()),
                 );
-                after = page.cut;
+                after = page.truncated_at;
                 if after.is_none() {
                     break;
                 }

@@ -11,7 +11,7 @@ use crate::{Services, error::ServiceError};
 /// The past states of the devices that have changed since.
 #[derive(Debug, Default)]
 pub struct PastPresence {
-    changed: BTreeMap<String, Option<Presence>>,
+    by_device: BTreeMap<String, Option<Presence>>,
     /// Unresponsive or lost nodes, whose changes are missing.
     pub missing: Vec<NodeId>,
 }
@@ -20,8 +20,8 @@ impl PastPresence {
     /// Yields each changed device, regardless of scope, with its past state. `None` means
     /// nonexistent or unknown.
     pub fn devices(&self) -> impl Iterator<Item = (&str, Option<Presence>)> {
-        let changed = self.changed.iter();
-        changed.map(|(id, state)| (id.as_str(), *state))
+        let entries = self.by_device.iter();
+        entries.map(|(id, state)| (id.as_str(), *state))
     }
 }
 
@@ -31,7 +31,7 @@ pub async fn changed_since(
     at: Timestamp,
 ) -> Result<PastPresence, ServiceError> {
     let mut reader = HistoryReader::new(services);
-    let mut changed = BTreeMap::new();
+    let mut by_device = BTreeMap::new();
     let mut key_ranges = vec![KeyRange::ALL];
     while let Some(key_range) = key_ranges.pop() {
         let query = Query::FirstChanges {
@@ -43,18 +43,18 @@ pub async fn changed_since(
             continue;
         };
 
-        let state = |change: FirstChange| {
+        let previous_state = |change: FirstChange| {
             let before = change.before.filter(|before| before.since <= at);
             Some(before.filter(|_| !change.is_deleted)?.state)
         };
         let first_changes = result.first_changes.into_iter();
-        changed.extend(first_changes.map(|(id, change)| (id, state(change))));
+        by_device.extend(first_changes.map(|(id, change)| (id, previous_state(change))));
     }
 
     let missing = reader.gaps.missing_nodes.union(&reader.gaps.lost_nodes);
     let missing = missing.copied().map(NodeId);
     Ok(PastPresence {
-        changed,
+        by_device,
         missing: missing.collect(),
     })
 }

@@ -191,8 +191,8 @@ fn emit_record_changes(before: &DeviceRecord, after: &DeviceRecord, emit: impl F
 
     let old_derived = &before.attributes.derived;
     let issued = &after.attributes.derived;
-    let issued = issued.issued.keys();
-    for version in issued.filter(|version| !old_derived.issued.contains_key(version)) {
+    let issued = issued.issued_hashes.keys();
+    for version in issued.filter(|version| !old_derived.issued_hashes.contains_key(version)) {
         let summary = format!("told to run configuration {version}");
         let details = json!({ "desired": version.to_string() });
         emit(build_note(Kind::Configuration, &summary, &details));

@@ -112,7 +112,7 @@ async fn is_in_scope(
 pub struct WholeFleet {
     pub devices: Devices,
     /// The number of devices that are offline now.
-    pub offline: u64,
+    pub offline_count: u64,
 }
 
 /// Returns `None` if the scope or the filter can exclude a device.
@@ -125,17 +125,20 @@ pub async fn whole_fleet(
         return Ok(None);
     }
 
-    let offline = Filter {
+    let offline_filter = Filter {
         presences: vec![Presence::Offline],
         ..Filter::default()
     };
-    let response = services.devices.count_devices(scope, offline, None).await?;
+    let response = services
+        .devices
+        .count_devices(scope, offline_filter, None)
+        .await?;
     if !response.missing.is_empty() {
         return Err(Refused::Unavailable);
     }
     Ok(Some(WholeFleet {
         devices: Devices::Share(KeyRange::ALL),
-        offline: response.tally.count,
+        offline_count: response.tally.count,
     }))
 }
 

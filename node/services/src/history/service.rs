@@ -44,16 +44,16 @@ const OVERLAP_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Gathered {
     pub result: QueryResult,
     /// Nodes that did not answer.
-    pub missing: BTreeSet<NodeId>,
+    pub missing_nodes: BTreeSet<NodeId>,
     /// Nodes that could not read all of their files.
-    pub damaged: BTreeSet<NodeId>,
+    pub damaged_nodes: BTreeSet<NodeId>,
     /// Removed nodes whose history is lost.
-    pub lost: BTreeSet<NodeId>,
+    pub lost_nodes: BTreeSet<NodeId>,
 }
 
 impl Gathered {
     fn add(&mut self, node: NodeId, result: QueryResult, query: &Query) {
-        self.damaged.extend(result.is_damaged.then_some(node));
+        self.damaged_nodes.extend(result.is_damaged.then_some(node));
         self.result.merge(result, query);
     }
 }
@@ -83,13 +83,13 @@ impl<'a> HistoryReader<'a> {
         }
 
         let mut merged = self.services.history.query_loaded(query).await?;
-        self.gaps.truncated |= is_series && merged.result.cut.take().is_some();
+        self.gaps.truncated |= is_series && merged.result.truncated_at.take().is_some();
         let to_ids = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
-        self.gaps.missing_nodes.extend(to_ids(merged.missing));
-        self.gaps.damaged_nodes.extend(to_ids(merged.damaged));
-        self.gaps.lost_nodes.extend(to_ids(merged.lost));
+        self.gaps.missing_nodes.extend(to_ids(merged.missing_nodes));
+        self.gaps.damaged_nodes.extend(to_ids(merged.damaged_nodes));
+        self.gaps.lost_nodes.extend(to_ids(merged.lost_nodes));
 
-        match merged.result.exceeded {
+        match merged.result.exceeded_limit {
             None => Ok(Some(merged.result)),
             Some(LimitExceeded::Size) => Ok(None),
             Some(LimitExceeded::Time) => Err(ServiceError::new(Kind::Overloaded).with_detail(
@@ -217,7 +217,7 @@ impl HistoryService {
                     // The embedded backend must work during an outage.
                     Err(error) => {
                         tracing::debug!(%error, "a history query omits ClickHouse");
-                        merged.missing.insert(self.cluster.0.nodes.me());
+                        merged.missing_nodes.insert(self.cluster.0.nodes.me());
                     },
                 }
             }
@@ -231,8 +231,8 @@ impl HistoryService {
             let clickhouse = self.cluster.0.history.clickhouse()?;
             let embedded = Box::pin(self.gather_history(&query)).await.result;
             let remote = clickhouse.query(&query).await.ok()?;
-            let is_whole = embedded.exceeded.is_none() && remote.exceeded.is_none();
-            is_whole.then_some([embedded, remote])
+            let is_complete = embedded.exceeded_limit.is_none() && remote.exceeded_limit.is_none();
+            is_complete.then_some([embedded, remote])
         })
     }
 
@@ -276,9 +276,9 @@ impl HistoryService {
 
         let from = self.earliest_time(query);
         let mut merged = Gathered::default();
-        merged.lost.extend(map.lost_histories(from));
+        merged.lost_nodes.extend(map.lost_histories(from));
         // The origins of the histories that no node has read.
-        let mut unread_origins = merged.lost.clone();
+        let mut unread_origins = merged.lost_nodes.clone();
         unread_origins.extend(&replies.missing);
 
         for (holder, result) in inherited {
@@ -291,16 +291,18 @@ impl HistoryService {
                     .extend(origins.filter(|origin| map.history_holder(**origin) == Some(holder)));
             }
         }
-        merged.missing.extend(replies.missing);
+        merged.missing_nodes.extend(replies.missing);
 
         if self.cluster.0.history.clickhouse().is_some() {
             self.retain_with_local_data(&mut unread_origins, &map, from)
                 .await;
-            merged.lost.retain(|node| unread_origins.contains(node));
+            merged
+                .lost_nodes
+                .retain(|node| unread_origins.contains(node));
             let holders = unread_origins
                 .iter()
                 .filter_map(|node| map.history_holder(*node));
-            merged.missing = holders.collect();
+            merged.missing_nodes = holders.collect();
         }
 
         // All nodes choose the same reader, so that only one of them downloads a file.
@@ -311,7 +313,9 @@ impl HistoryService {
             .find(has_history);
         // Timeline pagination needs the same order on every node.
         for (node, reply) in replies.by_node {
-            merged.missing.extend(reply.has_backlog.then_some(node));
+            merged
+                .missing_nodes
+                .extend(reply.has_backlog.then_some(node));
             merged.add(node, *reply.embedded, query);
         }
 
@@ -326,8 +330,8 @@ impl HistoryService {
     async fn add_restore_gaps(&self, merged: &mut Gathered, query: &Query) {
         let Some(gaps) = self.restore_gaps.get().await else {
             // The result must not look complete.
-            if merged.missing.is_empty() {
-                merged.missing.insert(self.cluster.0.nodes.me());
+            if merged.missing_nodes.is_empty() {
+                merged.missing_nodes.insert(self.cluster.0.nodes.me());
             }
             return;
         };
@@ -345,7 +349,7 @@ impl HistoryService {
         let overlapping = gaps
             .iter()
             .filter(|gap| from < gap.to && to.is_none_or(|to| gap.from < to));
-        merged.lost.extend(overlapping.map(|gap| gap.node));
+        merged.lost_nodes.extend(overlapping.map(|gap| gap.node));
     }
 
     async fn add_archives(
@@ -370,7 +374,7 @@ impl HistoryService {
                 Some(Some(result)) => merged.add(origin, *result, query),
                 Some(None) => {},
                 // A retry can return more data, although the node is lost.
-                None => merged.missing.extend(merged.lost.get(&origin)),
+                None => merged.missing_nodes.extend(merged.lost_nodes.get(&origin)),
             }
         }
     }

@@ -48,19 +48,19 @@ pub struct Attachment {
 }
 
 impl From<&Certificate> for Attachment {
-    fn from(row: &Certificate) -> Self {
-        let mut policies = row.catalog_policies();
+    fn from(certificate: &Certificate) -> Self {
+        let mut policies = certificate.catalog_policies();
         // Inline policies replace the default policy too.
-        if policies.is_empty() && !row.policies.is_empty() {
+        if policies.is_empty() && !certificate.policies.is_empty() {
             policies.push(Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name"));
         }
 
         Self {
-            id: row.id,
-            revision: row.revision,
-            changed_at: row.changed_at,
+            id: certificate.id,
+            revision: certificate.revision,
+            changed_at: certificate.changed_at,
             policies,
-            documents: row.inline_policies.values().cloned().collect(),
+            documents: certificate.inline_policies.values().cloned().collect(),
         }
     }
 }
@@ -198,37 +198,38 @@ impl AccessControl {
     pub(super) async fn policies_of(
         &self,
         leaf: &CertificateIdentity,
-        row: Option<Certificate>,
-        is_request: bool,
+        record: Option<Certificate>,
+        is_http_request: bool,
     ) -> Result<AttachedPolicies, Refused> {
         let Ok(id) = leaf.certificate_id.parse::<CertificateId>() else {
             return Ok(AttachedPolicies::default());
         };
 
         let get_cached = || self.attached_policies.get(&id);
-        if row.is_none() && !self.policies.may_attach() {
+        if record.is_none() && !self.policies.may_attach() {
             // A change notification may arrive before the catalog update.
             return Ok(get_cached().unwrap_or_default());
         }
         let fresh_entry =
-            (is_request && row.is_none()).then(|| self.attached_policies.get_fresh(&id));
+            (is_http_request && record.is_none()).then(|| self.attached_policies.get_fresh(&id));
         if let Some(policies) = fresh_entry.flatten() {
             return Ok(policies);
         }
 
-        let row = if row.is_some() {
-            Ok(row)
+        let record = if record.is_some() {
+            Ok(record)
         } else {
             let registry = self.registry.get().ok_or(Refused::Stopping)?;
             registry.certificate(&id).await
         };
 
-        let policies = match row {
-            Ok(row) => {
-                let row = row.unwrap_or_else(|| Certificate::from_id(id, Status::Active));
+        let policies = match record {
+            Ok(record) => {
+                let record = record.unwrap_or_else(|| Certificate::from_id(id, Status::Active));
                 // Do not cache an empty entry for each of a million connecting devices.
-                if is_request || !row.policies.is_empty() || get_cached().is_some() {
-                    self.attached_policies.insert_if_newer((&row).into(), false)
+                if is_http_request || !record.policies.is_empty() || get_cached().is_some() {
+                    self.attached_policies
+                        .insert_if_newer((&record).into(), false)
                 } else {
                     AttachedPolicies::default()
                 }
@@ -247,7 +248,7 @@ impl AccessControl {
     }
 
     /// Returns `true` if the certificate's policies changed recently.
-    pub(super) fn is_reattached(&self, principal: &str) -> bool {
+    pub(super) fn has_changed_policies(&self, principal: &str) -> bool {
         let id = principal.parse::<CertificateId>();
         id.is_ok_and(|id| self.attached_policies.is_recently_changed(&id))
     }
@@ -266,7 +267,7 @@ impl AccessControl {
 
     /// Whether `policy.inline` matches a name.
     pub(crate) fn is_inline_name(&self, policy: &Name) -> bool {
-        let pattern = self.policies.inline_names.as_deref();
+        let pattern = self.policies.inline_name_pattern.as_deref();
         pattern.is_some_and(|pattern| matches_pattern(pattern, policy.as_str()))
     }
 

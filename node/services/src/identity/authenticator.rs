@@ -16,8 +16,8 @@ use umbel_mqtt::peer::{ListenerId, UpgradeRequest};
 use umbel_pki::sigv4::PresignedUrl;
 
 use super::{
-    AccessControl, Authenticated, Credential, recheck::records_of, settings::AuthMethod,
-    trust_store::InvalidCertificate, variables::carry_over,
+    AccessControl, Authenticated, Credential, recheck::changes_to_recheck, settings::AuthMethod,
+    trust_store::InvalidCertificate, variables::carry_over_variables,
 };
 
 impl Authenticator for AccessControl {
@@ -66,15 +66,16 @@ impl Authenticator for AccessControl {
     }
 
     fn recheck(&self, principal: &str, device: Option<&DeviceId>) {
-        records_of(principal, device.cloned()).for_each(|change| self.rechecks.queue.add(change));
+        changes_to_recheck(principal, device.cloned())
+            .for_each(|change| self.rechecks.queue.add(change));
     }
 
     fn is_revoked(&self, principal: &str) -> bool {
-        self.has_revoked(principal)
+        self.is_certificate_revoked(principal)
     }
 
     fn has_new_policies(&self, principal: &str) -> bool {
-        self.is_reattached(principal)
+        self.has_changed_policies(principal)
     }
 
     fn on_connect_finished(&self, client: &ClientId, principal: &str) {
@@ -96,7 +97,7 @@ impl Authenticator for AccessControl {
 
     fn reauthorize(&self, connection: ConnectedClient<'_>) -> Reauthorization {
         match self.current_policy(connection) {
-            Reauthorization::NewPolicy(policy) => carry_over(policy, connection)
+            Reauthorization::NewPolicy(policy) => carry_over_variables(policy, connection)
                 .map_or(Reauthorization::Revoked, Reauthorization::NewPolicy),
             other @ (Reauthorization::Unchanged | Reauthorization::Revoked) => other,
         }
@@ -107,7 +108,7 @@ impl AccessControl {
     /// Rechecks only CA trust, revocation and permissions. The connection enforces certificate
     /// expiry itself.
     fn current_policy(&self, connection: ConnectedClient<'_>) -> Reauthorization {
-        let Some(rule) = self.listeners.get(connection.listener.as_str()) else {
+        let Some(listener_auth) = self.listeners.get(connection.listener.as_str()) else {
             return Reauthorization::Unchanged;
         };
         if let Some(context) = connection
@@ -118,7 +119,7 @@ impl AccessControl {
             return self.reauthorize_registered(connection, context);
         }
 
-        match rule.auth_method {
+        match listener_auth.auth_method {
             AuthMethod::Authorizer => self.reauthorize_external(connection),
             AuthMethod::RegisteredCertificate if connection.certificates.is_none() => {
                 self.reauthorize_external(connection)
@@ -139,7 +140,7 @@ impl AccessControl {
             | AuthMethod::RegisteredCertificate => {
                 let chain = connection.certificates.unwrap_or_default();
                 let leaf = match self.client_cas.validate(chain, self.clock.wall()) {
-                    Ok(valid) => valid.leaf,
+                    Ok(certificate) => certificate.leaf,
                     Err((_, InvalidCertificate::Untrusted)) if self.is_bootstrap(chain) => {
                         return Reauthorization::Unchanged;
                     },
@@ -150,7 +151,8 @@ impl AccessControl {
                     return Reauthorization::Revoked;
                 }
 
-                let has_own_certificate = rule.auth_method != AuthMethod::SharedCertificate;
+                let has_own_certificate =
+                    listener_auth.auth_method != AuthMethod::SharedCertificate;
                 if let Some(result) = self.reauthorize_by_profile(
                     connection.client,
                     &leaf,

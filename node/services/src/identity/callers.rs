@@ -42,7 +42,7 @@ impl AccessControl {
             return Ok(None);
         }
 
-        let (device, row) = match self.resolve_device(&leaf, chain).await? {
+        let (device, record) = match self.resolve_device(&leaf, chain).await? {
             Ok(resolved) => resolved,
             Err(reason) => {
                 tracing::debug!(why = %reason, "data plane caller rejected");
@@ -63,7 +63,7 @@ impl AccessControl {
         }
 
         let caller = Authenticated::device(Credential::Certificate(&leaf, None), device.clone());
-        let policy = self.request_policy(&caller, row, source).await?;
+        let policy = self.request_policy(&caller, record, source).await?;
         self.first_uses.add(&leaf.certificate_id, chain, &device);
         Ok(policy.map(|policy| Caller {
             policy,
@@ -131,7 +131,7 @@ impl AccessControl {
             }
 
             let trust = if self.accepts_registered() {
-                self.trust(source.chain, &no_client).await?
+                self.resolve_trust(source.chain, &no_client).await?
             } else {
                 Trust::Ca
             };

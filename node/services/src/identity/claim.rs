@@ -79,10 +79,10 @@ impl AccessControl {
 
     /// Returns `true` if the listener requires a per-device certificate or a bootstrap certificate.
     pub(crate) fn requires_device_certificates(&self, listener: &ListenerId) -> bool {
-        let rule = self.listeners.get(listener.as_str());
-        rule.is_some_and(|rule| {
+        let listener_auth = self.listeners.get(listener.as_str());
+        listener_auth.is_some_and(|listener_auth| {
             matches!(
-                rule.auth_method,
+                listener_auth.auth_method,
                 AuthMethod::Certificate | AuthMethod::RegisteredCertificate
             )
         })
@@ -123,8 +123,8 @@ impl AccessControl {
 
     fn validate_bootstrap(&self, chain: &[CertificateDer<'_>]) -> Option<ValidCertificate> {
         let result = self.client_cas.validate_bootstrap(chain, self.clock.wall());
-        let valid = result.ok()?;
-        (!self.has_revoked(&valid.leaf.certificate_id)).then_some(valid)
+        let certificate = result.ok()?;
+        (!self.is_certificate_revoked(&certificate.leaf.certificate_id)).then_some(certificate)
     }
 }
 

@@ -84,7 +84,7 @@ impl AccessControl {
                 if let Some((token, _)) = signed::token_of(connection) {
                     self.policies.token_dependencies(token, &mut add);
                 }
-                if let Some(name) = authorizers::name_in(connection.principal) {
+                if let Some(name) = authorizers::authorizer_name_of(connection.principal) {
                     add(Dependency::Resource(Kind::Authorizer, name));
                 }
                 if connection.device.is_some() {
@@ -100,7 +100,9 @@ impl AccessControl {
                     .is_some_and(|context| context.is_registered);
                 if connection.is_attached || !is_registered {
                     for certificate in chain {
-                        add(Dependency::Ca(&RawNames::of(certificate).issuer));
+                        add(Dependency::Ca(
+                            &RawNames::from_certificate(certificate).issuer,
+                        ));
                     }
                 }
 

@@ -17,7 +17,7 @@ impl AccessControl {
         &self,
         client: ClientId,
         credentials: Credentials<'_>,
-        default: Option<&Name>,
+        default_authorizer: Option<&Name>,
     ) -> Result<Identity, AuthError> {
         if let Some(url) = credentials
             .upgrade
@@ -27,12 +27,16 @@ impl AccessControl {
         }
 
         let attempt = Attempt::from_mqtt(credentials);
-        let grant = self.authorizers.authorize(&attempt, default).await?;
+        let grant = self
+            .authorizers
+            .authorize(&attempt, default_authorizer)
+            .await?;
         let mut identity = self.granted_identity(client, &grant).await?;
 
         let user = credentials.username.filter(|name| !name.is_empty());
         identity.legacy_principal = grant.legacy_principal(user.unwrap_or(credentials.client_id));
-        self.authorizers.remember(&identity.client, grant, attempt);
+        self.authorizers
+            .insert_lease(&identity.client, grant, attempt);
         Ok(identity)
     }
 
@@ -46,10 +50,10 @@ impl AccessControl {
 
         let is_blocked = connection
             .device
-            .is_some_and(|device| self.has_revoked_device(device));
+            .is_some_and(|device| self.is_device_revoked(device));
         match self
             .authorizers
-            .current(connection.client, connection.principal)
+            .current_grant(connection.client, connection.principal)
         {
             Some(grant) if !is_blocked => self.cached_permissions(&Authenticated::connected(
                 Credential::Authorizer(&grant),
@@ -70,7 +74,7 @@ impl AccessControl {
             .transpose()?;
         if device
             .as_ref()
-            .is_some_and(|device| self.has_revoked_device(device))
+            .is_some_and(|device| self.is_device_revoked(device))
         {
             return Err(denied(
                 client,

@@ -76,7 +76,7 @@ impl AccessControl {
     pub(super) async fn fetch_groups(
         &self,
         device: &DeviceId,
-        is_request: bool,
+        is_http_request: bool,
     ) -> Result<Vec<Name>, Refused> {
         if !self.policies.has_group_policies() {
             return Ok(Vec::new());
@@ -85,7 +85,7 @@ impl AccessControl {
         let read_id = self.memberships.next_read_id.fetch_add(1, Ordering::AcqRel);
         let attributes = self.registry()?.attributes(device).await?;
         let groups = Vec::from_iter(attributes.unwrap_or_default().groups);
-        if !is_request {
+        if !is_http_request {
             self.memberships.update(device, read_id, &groups);
         }
         Ok(groups)

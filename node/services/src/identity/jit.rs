@@ -82,7 +82,8 @@ impl AccessControl {
             .filter(|_| !chain.iter().any(is_signed_by_site));
         let provisioner =
             provisioner.filter(|provisioner| provisioner.requires_registration(chain));
-        let Some(provisioner) = provisioner.filter(|_| !self.has_revoked(&leaf.certificate_id))
+        let Some(provisioner) =
+            provisioner.filter(|_| !self.is_certificate_revoked(&leaf.certificate_id))
         else {
             return Err(deny(&reason));
         };

@@ -202,7 +202,7 @@ impl AccessControl {
 
     async fn authenticate(&self, credentials: Credentials<'_>) -> Result<Identity, AuthError> {
         let client = ClientId::parse(credentials.client_id).map_err(|_bad| AuthError::ClientId)?;
-        let rule = self
+        let listener_auth = self
             .listeners
             .get(credentials.listener.as_str())
             .ok_or(AuthError::NotAuthorized)?;
@@ -210,18 +210,24 @@ impl AccessControl {
         if !self.confirm().await {
             return Err(AuthError::Busy);
         }
-        if is_unproven(rule.auth_method) && !credentials.address.to_canonical().is_loopback() {
+        if is_unproven(listener_auth.auth_method)
+            && !credentials.address.to_canonical().is_loopback()
+        {
             // The listener is bound to loopback, but a local load balancer can proxy remote
             // clients.
             let reason = "anonymous clients may connect from this machine only";
             return Err(denied(client, Kind::App, "anonymous", reason));
         }
 
-        match rule.auth_method {
+        match listener_auth.auth_method {
             AuthMethod::Certificate => self.authenticate_certificate(client, credentials).await,
             AuthMethod::SharedCertificate => {
-                self.authenticate_fleet_certificate(client, credentials, &rule.shared_names)
-                    .await
+                self.authenticate_fleet_certificate(
+                    client,
+                    credentials,
+                    &listener_auth.shared_names,
+                )
+                .await
             },
             AuthMethod::ClientId => {
                 let device = client.as_device().ok_or(AuthError::ClientId)?;
@@ -232,8 +238,12 @@ impl AccessControl {
                 Box::pin(self.authenticate_registered(client, credentials)).await
             },
             AuthMethod::RegisteredCertificate | AuthMethod::Authorizer => {
-                Box::pin(self.authenticate_external(client, credentials, rule.authorizer.as_ref()))
-                    .await
+                Box::pin(self.authenticate_external(
+                    client,
+                    credentials,
+                    listener_auth.authorizer.as_ref(),
+                ))
+                .await
             },
             AuthMethod::Password => self.authenticate_password(client, credentials).await,
             AuthMethod::Anonymous => {
@@ -275,31 +285,31 @@ impl AccessControl {
         client: ClientId,
         credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
-        let valid = match self.validate_certificate(&client, credentials.certificates) {
-            Ok(valid) => valid,
+        let certificate = match self.validate_certificate(&client, credentials.certificates) {
+            Ok(certificate) => certificate,
             Err(error) => {
-                let claim =
+                let claim_identity =
                     Box::pin(self.authenticate_bootstrap(&client, credentials.certificates)).await;
-                return claim
+                return claim_identity
                     .ok_or_else(|| self.reject_claim(&client, credentials).unwrap_or(error));
             },
         };
-        if let Some(profile) = self.profile_for_shared_certificate(&valid.leaf) {
+        if let Some(profile) = self.profile_for_shared_certificate(&certificate.leaf) {
             return Box::pin(self.authenticate_shared_certificate(
                 &profile,
                 client,
                 credentials,
-                valid,
+                certificate,
             ))
             .await;
         }
 
-        let ValidCertificate { leaf, expires_at } = valid;
+        let ValidCertificate { leaf, expires_at } = certificate;
         let chain = credentials.certificates.unwrap_or_default();
         let resolved = self.resolve_device(&leaf, chain).await;
         let is_attached = !matches!(resolved, Ok(Ok((_, None))));
-        let (device, row) = match resolved {
-            Ok(Ok(device_and_row)) => device_and_row,
+        let (device, record) = match resolved {
+            Ok(Ok(device_and_record)) => device_and_record,
             Ok(Err(reason)) => (
                 self.provision_jit(&client, &leaf, credentials, reason)
                     .await?,
@@ -309,14 +319,14 @@ impl AccessControl {
         };
 
         if let Some(profile) = self.profile_for_device(&device) {
-            let valid = ValidCertificate { leaf, expires_at };
+            let certificate = ValidCertificate { leaf, expires_at };
             return Box::pin(self.authenticate_profile_device(
                 &profile,
                 device,
-                row,
+                record,
                 client,
                 credentials,
-                valid,
+                certificate,
             ))
             .await
             .map(|identity| Identity {
@@ -339,7 +349,7 @@ impl AccessControl {
         Ok(Identity {
             expires_at: Some(expires_at),
             is_attached,
-            ..self.identity(device, row).await?
+            ..self.identity(device, record).await?
         })
     }
 
@@ -359,12 +369,12 @@ impl AccessControl {
         }
 
         if let Some(profile) = self.profile_for_shared_certificate(&leaf) {
-            let valid = ValidCertificate { leaf, expires_at };
+            let certificate = ValidCertificate { leaf, expires_at };
             return Box::pin(self.authenticate_shared_certificate(
                 &profile,
                 client,
                 credentials,
-                valid,
+                certificate,
             ))
             .await;
         }
@@ -440,12 +450,12 @@ fn denied(client: ClientId, kind: Kind, principal: &str, reason: &str) -> AuthEr
 }
 
 const fn is_unproven(method: AuthMethod) -> bool {
-    matches!(proof(method), Some(ClientIdProof::Claim))
+    matches!(client_id_proof(method), Some(ClientIdProof::Claim))
 }
 
 /// Returns the proof of client ID ownership that an authentication method provides, or `None` if it
 /// depends on whether the client is a device or an app.
-const fn proof(method: AuthMethod) -> Option<ClientIdProof> {
+const fn client_id_proof(method: AuthMethod) -> Option<ClientIdProof> {
     Some(match method {
         AuthMethod::RegisteredCertificate | AuthMethod::Authorizer => return None,
         AuthMethod::Certificate => ClientIdProof::Own,
@@ -458,7 +468,8 @@ const fn proof(method: AuthMethod) -> Option<ClientIdProof> {
 /// Returns the proof level of each listener, for deciding client ID ownership.
 pub fn proofs(settings: &IdentitySettings) -> ListenerProofs {
     let listeners = settings.listeners.iter();
-    let proofs =
-        listeners.filter_map(|(name, listener)| Some((name.clone(), proof(listener.auth_method)?)));
+    let proofs = listeners.filter_map(|(name, listener)| {
+        Some((name.clone(), client_id_proof(listener.auth_method)?))
+    });
     Arc::new(proofs.collect())
 }

@@ -39,8 +39,8 @@ impl AccessControl {
         denied: &Denied,
     ) -> Option<DeviceId> {
         let chain = credentials.certificates?;
-        let rule = self.listeners.get(credentials.listener.as_str())?;
-        if rule.auth_method == AuthMethod::RegisteredCertificate {
+        let listener_auth = self.listeners.get(credentials.listener.as_str())?;
+        if listener_auth.auth_method == AuthMethod::RegisteredCertificate {
             let is_verified = self.client_cas.verifies(chain, self.clock.wall());
             match self
                 .find_record(umbel_pki::certificate_id(chain.first()?), is_verified)
@@ -63,7 +63,7 @@ impl AccessControl {
             Err((_, InvalidCertificate::NoSubject | InvalidCertificate::Untrusted)) => return None,
         };
 
-        if rule.shared_names.contains(&leaf.common_name)
+        if listener_auth.shared_names.contains(&leaf.common_name)
             || self.profile_for_shared_certificate(&leaf).is_some()
         {
             return denied

@@ -61,7 +61,7 @@ pub(super) enum Thing {
 /// The parts of the certificate record and the device record that decide permissions.
 #[derive(Default)]
 pub(super) struct Records {
-    attached: AttachedPolicies,
+    attached_policies: AttachedPolicies,
     groups: Vec<Name>,
 }
 
@@ -183,7 +183,7 @@ impl AccessControl {
         client: &Authenticated<'_>,
         records: &Records,
     ) -> Result<Arc<Compiled>, &'static str> {
-        let attached = &records.attached.names;
+        let attached = &records.attached_policies.names;
         let groups = &records.groups;
         let policies = &self.policies;
         let with_denials = |base: Policy| match policies.denials_of_groups(groups) {
@@ -221,7 +221,7 @@ impl AccessControl {
             Credential::Registered(..) => with_denials(policies.for_attachments(attached)),
             Credential::Authorizer(grant) => {
                 let group_policy = policies
-                    .of_groups(groups)
+                    .policy_of_groups(groups)
                     .filter(|_| grant.has_group_allows);
                 match (&grant.policy, group_policy) {
                     (Some(base), Some(group_policy)) => self.profiles.union(base, &group_policy),
@@ -236,7 +236,7 @@ impl AccessControl {
         };
 
         Ok(records
-            .attached
+            .attached_policies
             .add_inline(policy)
             .compile(&client.context()))
     }
@@ -245,15 +245,16 @@ impl AccessControl {
     pub(super) async fn fetch_records(
         &self,
         client: &Authenticated<'_>,
-        row: Option<Certificate>,
-        is_request: bool,
+        certificate: Option<Certificate>,
+        is_http_request: bool,
     ) -> Result<Records, Refused> {
         let mut records = Records::default();
         if let Some(leaf) = client.certificate() {
-            records.attached = self.policies_of(leaf, row, is_request).await?;
+            records.attached_policies =
+                self.policies_of(leaf, certificate, is_http_request).await?;
         }
         if let Some(device) = client.group_member() {
-            records.groups = self.fetch_groups(device, is_request).await?;
+            records.groups = self.fetch_groups(device, is_http_request).await?;
         }
         Ok(records)
     }
@@ -261,26 +262,26 @@ impl AccessControl {
     /// Builds the identity of a connecting client. The caller adds the expiry time and the claim.
     pub(super) async fn identity(
         &self,
-        client: Authenticated<'_>,
-        row: Option<Certificate>,
+        authenticated: Authenticated<'_>,
+        certificate: Option<Certificate>,
     ) -> Result<Identity, AuthError> {
-        let records = Box::pin(self.fetch_records(&client, row, false)).await;
+        let records = Box::pin(self.fetch_records(&authenticated, certificate, false)).await;
         let records = records.map_err(|_unreachable| AuthError::Busy)?;
-        let kind = client.kind();
-        let principal = client.principal();
+        let kind = authenticated.kind();
+        let principal = authenticated.principal();
         let policy = self
-            .permissions(&client, &records)
-            .map_err(|reason| denied(client.client.clone(), kind, &principal, reason))?;
+            .permissions(&authenticated, &records)
+            .map_err(|reason| denied(authenticated.client.clone(), kind, &principal, reason))?;
 
-        if let Some(leaf) = client.certificate() {
+        if let Some(leaf) = authenticated.certificate() {
             self.record_use(leaf);
         }
         Ok(Identity {
             kind,
-            device: client.device,
+            device: authenticated.device,
             principal,
             policy,
-            client: client.client,
+            client: authenticated.client,
             expires_at: None,
             profile: None,
             claim: IdClaim::Listener,
@@ -293,10 +294,10 @@ impl AccessControl {
     pub(super) async fn request_policy(
         &self,
         client: &Authenticated<'_>,
-        row: Option<Certificate>,
+        certificate: Option<Certificate>,
         source: super::Source<'_>,
     ) -> Result<Option<Arc<Compiled>>, Refused> {
-        let records = self.fetch_records(client, row, true).await?;
+        let records = self.fetch_records(client, certificate, true).await?;
         let Ok(policy) = self.permissions(client, &records) else {
             return Ok(None);
         };
@@ -309,7 +310,7 @@ impl AccessControl {
     /// Returns the current policy of an open connection, from cached records.
     pub(super) fn cached_permissions(&self, client: &Authenticated<'_>) -> Reauthorization {
         let records = Records {
-            attached: client
+            attached_policies: client
                 .certificate()
                 .map(|leaf| self.cached_policies(leaf))
                 .unwrap_or_default(),

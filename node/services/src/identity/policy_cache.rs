@@ -8,7 +8,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use umbel_core::{
     access::policy_of_role,
-    catalog::{Catalog, Kind, may_attach},
+    catalog::{Catalog, Kind, may_attach_policies},
     ids::Name,
     policy::{DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY, Policy, Subject},
     shared_map::SharedMap,
@@ -36,9 +36,9 @@ pub(super) struct Account {
 
 /// Resolves policies and accounts from the configuration and the catalog.
 pub(super) struct PolicyResolver {
-    device: Option<Policy>,
-    app: Option<Policy>,
-    pub(super) inline_names: Option<String>,
+    device_policy: Option<Policy>,
+    app_policy: Option<Policy>,
+    pub(super) inline_name_pattern: Option<String>,
     users: BTreeMap<String, (Arc<str>, UserPolicy)>,
     catalog_policies: RwLock<Arc<CatalogPolicies>>,
     /// The principals of changed users and tokens, and whether the password was replaced.
@@ -50,9 +50,9 @@ pub(super) struct PolicyResolver {
 struct CatalogPolicies {
     /// The catalog that it was read from.
     source: Catalog,
-    device: Option<Policy>,
+    device_policy: Option<Policy>,
     /// Policies parsed for apps.
-    policies: SharedMap<Name, Policy>,
+    app_policies: SharedMap<Name, Policy>,
     /// Policies parsed for devices. `None` while attachments are disabled.
     attachable: Option<SharedMap<Name, Policy>>,
     /// The policies that groups have or inherit.
@@ -71,9 +71,9 @@ impl PolicyResolver {
             (user.name.clone(), (hash, user.policy.clone()))
         });
         Self {
-            device: settings.device_policy.clone(),
-            app: settings.app_policy.clone(),
-            inline_names: settings.inline_policies.clone(),
+            device_policy: settings.device_policy.clone(),
+            app_policy: settings.app_policy.clone(),
+            inline_name_pattern: settings.inline_policies.clone(),
             users: users.collect(),
             catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
@@ -82,8 +82,8 @@ impl PolicyResolver {
 
     /// Returns the default policy of devices.
     pub(super) fn default_device_policy(&self) -> Policy {
-        let configured = self.device.clone();
-        let from_catalog = || self.catalog_policies.read().device.clone();
+        let configured = self.device_policy.clone();
+        let from_catalog = || self.catalog_policies.read().device_policy.clone();
         configured
             .or_else(from_catalog)
             .unwrap_or_else(Policy::device_default)
@@ -98,7 +98,7 @@ impl PolicyResolver {
         let catalog_policies = Arc::clone(&self.catalog_policies.read());
         let policies: Option<Vec<_>> = names
             .iter()
-            .map(|name| catalog_policies.policies.get(name).cloned())
+            .map(|name| catalog_policies.app_policies.get(name).cloned())
             .collect();
         match policies.as_deref() {
             Some([single_policy]) => single_policy.clone(),
@@ -130,7 +130,7 @@ impl PolicyResolver {
     }
 
     /// Returns the union of the policies of `groups`, if they have any.
-    pub(super) fn of_groups(&self, groups: &[Name]) -> Option<Policy> {
+    pub(super) fn policy_of_groups(&self, groups: &[Name]) -> Option<Policy> {
         let has_any = groups.iter().any(|group| {
             self.catalog_policies
                 .read()
@@ -143,7 +143,7 @@ impl PolicyResolver {
 
     pub(super) fn denials_of_groups(&self, groups: &[Name]) -> Option<Policy> {
         let catalog_policies = Arc::clone(&self.catalog_policies.read());
-        let group_policy = self.of_groups(groups)?;
+        let group_policy = self.policy_of_groups(groups)?;
         let mut denials = catalog_policies.denials.lock();
         if denials.len() >= UNIONS_MAX {
             denials.clear();
@@ -207,16 +207,16 @@ impl PolicyResolver {
         };
 
         let app_default = || {
-            let configured = self.app.clone();
+            let configured = self.app_policy.clone();
             configured
-                .or_else(|| catalog_policies.named(DEFAULT_APP_POLICY))
+                .or_else(|| catalog_policies.policy_by_name(DEFAULT_APP_POLICY))
                 .unwrap_or_else(Policy::app_default)
         };
         let policy = match policy {
             UserPolicy::File(policy) => policy.clone(),
             // An undefined policy allows nothing.
             UserPolicy::Named(name) => catalog_policies
-                .policies
+                .app_policies
                 .get(name)
                 .cloned()
                 .unwrap_or_else(Policy::deny_all),
@@ -369,7 +369,7 @@ impl CatalogPolicies {
         } else {
             BTreeSet::new()
         };
-        let may_attach = may_attach(catalog);
+        let may_attach = may_attach_policies(catalog);
 
         if may_attach == self.attachable.is_some()
             && !self.signing_tokens_differ(catalog)
@@ -392,8 +392,8 @@ impl CatalogPolicies {
         };
         let mut next = Self {
             source: catalog.clone(),
-            device: self.device.clone(),
-            policies: self.policies.clone(),
+            device_policy: self.device_policy.clone(),
+            app_policies: self.app_policies.clone(),
             attachable: may_attach.then(|| self.attachable.clone().unwrap_or_else(all_for_devices)),
             group_policies: self.group_policies.clone(),
             unions: Mutex::default(),
@@ -409,12 +409,12 @@ impl CatalogPolicies {
         };
         for name in &policies {
             // A device-only policy does not parse for apps.
-            next.policies.set(name, parse(name, Subject::App));
+            next.app_policies.set(name, parse(name, Subject::App));
             if let Some(attachable) = &mut next.attachable {
                 attachable.set(name, parse(name, Subject::Device));
             }
             if name.as_str() == DEFAULT_DEVICE_POLICY {
-                next.device = parse(name, Subject::Device);
+                next.device_policy = parse(name, Subject::Device);
             }
             roles.extend(dependents(Kind::Policy, name, Kind::Role));
         }
@@ -451,10 +451,10 @@ impl CatalogPolicies {
             .roles
             .iter()
             .filter_map(|role| self.source.get(Kind::Role, role));
-        let policies = roles.filter_map(|role| self.policies.get(&policy_of_role(role)?));
+        let policies = roles.filter_map(|role| self.app_policies.get(&policy_of_role(role)?));
         let policies: Vec<_> = policies.cloned().collect();
         (!user.is_disabled).then(|| Account {
-            password_hash: user.password.map(Arc::from),
+            password_hash: user.password_hash.map(Arc::from),
             policy: (!policies.is_empty()).then(|| Policy::merge(policies)),
         })
     }
@@ -473,8 +473,8 @@ impl CatalogPolicies {
         }
     }
 
-    fn named(&self, name: &str) -> Option<Policy> {
-        self.policies.get(&Name::parse(name).ok()?).cloned()
+    fn policy_by_name(&self, name: &str) -> Option<Policy> {
+        self.app_policies.get(&Name::parse(name).ok()?).cloned()
     }
 }
 
@@ -514,9 +514,9 @@ mod tests {
             .iter()
             .map(|(name, policy)| ((*name).to_owned(), (Arc::from("hash"), policy.clone())));
         PolicyResolver {
-            device: None,
-            app: None,
-            inline_names: None,
+            device_policy: None,
+            app_policy: None,
+            inline_name_pattern: None,
             users: users.collect(),
             catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
@@ -607,7 +607,7 @@ mod tests {
         assert!(!may_of(&rules, "other", "app"));
         assert!(may_of(&rules, "app", "app") && !may_of(&rules, "app", "shop"));
         assert!(may(&rules.default_device_policy(), "device"));
-        (rules.device, rules.app) = (Some(own.clone()), Some(own));
+        (rules.device_policy, rules.app_policy) = (Some(own.clone()), Some(own));
         assert!(
             may(&rules.default_device_policy(), "own")
                 && !may(&rules.default_device_policy(), "device")

@@ -149,7 +149,7 @@ impl AccessControl {
         &self,
         profile: &Profile,
         device: DeviceId,
-        row: Option<Certificate>,
+        record: Option<Certificate>,
         client: ClientId,
         credentials: Credentials<'_>,
         ValidCertificate { leaf, expires_at }: ValidCertificate,
@@ -159,9 +159,9 @@ impl AccessControl {
         let secondary = match profile.role(&device, &client, is_assigned) {
             Role::Device => None,
             Role::Secondary(name) => Some(name),
-            Role::Refused(forms) => {
+            Role::Refused(allowed_ids) => {
                 return Err(deny(&format!(
-                    "the certificate belongs to {device}: connect as {forms}"
+                    "the certificate belongs to {device}: connect as {allowed_ids}"
                 )));
             },
         };
@@ -179,7 +179,7 @@ impl AccessControl {
         }
 
         // A device ID can match the profile by coincidence, but a custom client ID cannot.
-        let is_sure = !is_assigned && client.as_str() != device.as_str();
+        let ignores_type = !is_assigned && client.as_str() != device.as_str();
         let authenticated = Authenticated {
             credential: Credential::Certificate(&leaf, Some(profile)),
             client: secondary.unwrap_or_else(|| device.clone().into()),
@@ -189,10 +189,10 @@ impl AccessControl {
             profile: Some(ProfileMatch {
                 name: profile.name.clone(),
                 is_shared: false,
-                ignores_type: is_sure,
+                ignores_type,
             }),
             expires_at: Some(expires_at),
-            ..self.identity(authenticated, row).await?
+            ..self.identity(authenticated, record).await?
         })
     }
 
@@ -248,12 +248,12 @@ impl AccessControl {
     }
 
     /// Stores the profile name in the record of a device that has just connected.
-    pub(super) async fn assign_profile(&self, device: &DeviceId, name: &Name, is_sure: bool) {
+    pub(super) async fn assign_profile(&self, device: &DeviceId, name: &Name, ignores_type: bool) {
         let profiles = self.profiles.all();
         let Some((registry, profile)) = self.registry.get().zip(profiles.get(name.as_str())) else {
             return;
         };
-        if let Err(error) = registry.assign_profile(profile, device, is_sure).await {
+        if let Err(error) = registry.assign_profile(profile, device, ignores_type).await {
             tracing::debug!(%device, %error, "profile not assigned until the first message");
         }
     }

@@ -193,7 +193,7 @@ async fn recheck(cluster: &ClusterService, change: &AccessChange) -> Result<(), 
             let enqueue = |connection: OpenConnection| {
                 backlog
                     .lock()
-                    .extend(records_of(&connection.principal, connection.device));
+                    .extend(changes_to_recheck(&connection.principal, connection.device));
             };
             cluster.0.broker.visit_connections(enqueue).await;
             Ok(())
@@ -202,7 +202,7 @@ async fn recheck(cluster: &ClusterService, change: &AccessChange) -> Result<(), 
 }
 
 /// The records on which the permissions of a connection can depend.
-pub(super) fn records_of(
+pub(super) fn changes_to_recheck(
     principal: &str,
     device: Option<DeviceId>,
 ) -> impl Iterator<Item = AccessChange> {

@@ -48,7 +48,7 @@ impl Default for Lookups {
 
 /// A valid certificate and its active record.
 pub(super) struct Registration {
-    valid: ValidCertificate,
+    certificate: ValidCertificate,
     pub(super) record: Certificate,
 }
 
@@ -61,7 +61,7 @@ impl Registration {
             (None, ClientIdScope::Default | ClientIdScope::Any) => Thing::Unattached,
         };
         Authenticated {
-            credential: Credential::Registered(&self.valid.leaf, thing),
+            credential: Credential::Registered(&self.certificate.leaf, thing),
             device,
             client,
         }
@@ -111,7 +111,7 @@ impl AccessControl {
     }
 
     /// Decides whether to trust a chain that TLS did not verify.
-    pub(super) async fn trust(
+    pub(super) async fn resolve_trust(
         &self,
         chain: &[CertificateDer<'static>],
         client: &ClientId,
@@ -123,7 +123,7 @@ impl AccessControl {
 
         let now = self.clock.wall();
         let is_verified = self.client_cas.verifies(chain, now);
-        let (valid, record) = match self
+        let (certificate, record) = match self
             .find_record(certificate_id(leaf_der), is_verified)
             .await?
         {
@@ -151,7 +151,7 @@ impl AccessControl {
             },
             Some(record) if is_verified && self.follows_policy(&record, chain) => {
                 match self.client_cas.validate(chain, now) {
-                    Ok(valid) => (valid, record),
+                    Ok(certificate) => (certificate, record),
                     Err(_) => return Ok(Trust::Ca),
                 }
             },
@@ -160,7 +160,7 @@ impl AccessControl {
         };
 
         let device = record.device_for(client);
-        if self.is_blocked(device, &valid.leaf, chain) {
+        if self.is_blocked(device, &certificate.leaf, chain) {
             return rejected("the certificate is revoked, or its device is blocked");
         }
         if let Some(device) = device
@@ -168,7 +168,10 @@ impl AccessControl {
         {
             return rejected("the device is not listed");
         }
-        Ok(Trust::Record(Box::new(Registration { valid, record })))
+        Ok(Trust::Record(Box::new(Registration {
+            certificate,
+            record,
+        })))
     }
 
     /// Whether the policies of a CA-signed certificate decide its client ID. Sites, profiles and a common name that names another
@@ -199,7 +202,7 @@ impl AccessControl {
         leaf: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> bool {
-        self.has_revoked(&leaf.certificate_id)
+        self.is_certificate_revoked(&leaf.certificate_id)
             || device.is_some_and(|device| self.revocation_reason(device, leaf, chain).is_some())
     }
 
@@ -209,7 +212,7 @@ impl AccessControl {
         credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
         let chain = credentials.certificates.unwrap_or_default();
-        let registration = match self.trust(chain, &client).await.map_err(busy)? {
+        let registration = match self.resolve_trust(chain, &client).await.map_err(busy)? {
             Trust::Record(registration) => registration,
             Trust::Ca => return self.authenticate_certificate(client, credentials).await,
             Trust::Rejected(reason) => {
@@ -277,7 +280,10 @@ impl AccessControl {
         client: ClientId,
         credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
-        let Registration { valid, record } = registration;
+        let Registration {
+            certificate,
+            record,
+        } = registration;
         let mut authenticated = registration.authenticated(client);
         let mut claim = authenticated
             .device
@@ -285,7 +291,7 @@ impl AccessControl {
             .map_or(IdClaim::Listener, IdClaim::Device);
         if record.client_ids == ClientIdScope::Any {
             authenticated.device = self
-                .device_by_client_id(&authenticated.client, &valid.leaf, credentials)
+                .device_by_client_id(&authenticated.client, &certificate.leaf, credentials)
                 .await?;
             claim = IdClaim::Policy;
         } else if let Some(device) = &authenticated.device
@@ -303,7 +309,7 @@ impl AccessControl {
         }
 
         let identity = Identity {
-            expires_at: Some(valid.expires_at),
+            expires_at: Some(certificate.expires_at),
             claim,
             is_attached: !record.is_trusted_without_ca(),
             ..self.identity(authenticated, Some(record.clone())).await?
@@ -354,7 +360,7 @@ impl AccessControl {
         let certificates = registry.certificates_of(&device).await.map_err(busy)?;
         let has_used_other_credentials =
             record.version_number.is_some() && record.attributes.unattached_use.is_none();
-        if record.attributes.free.contains_key(PROFILE_ATTRIBUTE)
+        if record.attributes.free_form.contains_key(PROFILE_ATTRIBUTE)
             || (!record.listed || has_used_other_credentials) && certificates.is_empty()
             || !certificates.iter().all(Certificate::is_aws_style)
         {

@@ -54,7 +54,7 @@ pub trait Registry: Send + Sync {
         &'a self,
         _profile: &'a Profile,
         _device: &'a DeviceId,
-        _is_sure: bool,
+        _ignores_type: bool,
     ) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(std::future::ready(Ok(false)))
     }
@@ -120,11 +120,11 @@ impl Registry for Weak<FleetRouter> {
         &'a self,
         profile: &'a Profile,
         device: &'a DeviceId,
-        is_sure: bool,
+        ignores_type: bool,
     ) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(async move {
             let router = self.upgrade().ok_or(Refused::Stopping)?;
-            router.assign_profile(profile, device, is_sure).await
+            router.assign_profile(profile, device, ignores_type).await
         })
     }
 

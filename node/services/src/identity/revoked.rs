@@ -29,7 +29,9 @@ impl RevocationList for RevocationStore {
 
 impl CatalogLease for AccessControl {
     fn is_current(&self) -> bool {
-        self.freshness.get().is_none_or(|lease| lease.is_current())
+        self.freshness
+            .get()
+            .is_none_or(|freshness| freshness.is_current())
     }
 
     fn confirm(&self) -> BoxFuture<'_, bool> {
@@ -60,7 +62,7 @@ impl AccessControl {
     }
 
     /// Returns `true` if the principal is a revoked or inactive certificate.
-    pub(crate) fn has_revoked(&self, principal: &str) -> bool {
+    pub(crate) fn is_certificate_revoked(&self, principal: &str) -> bool {
         let (Some(list), Ok(id)) = (self.revocations.get(), principal.parse()) else {
             return false;
         };
@@ -70,7 +72,7 @@ impl AccessControl {
     }
 
     /// Returns `true` if all existing certificates of the device are revoked.
-    pub(crate) fn has_revoked_device(&self, device: &DeviceId) -> bool {
+    pub(crate) fn is_device_revoked(&self, device: &DeviceId) -> bool {
         let now = self.clock.wall();
         let mut is_revoked = false;
         if let Some(list) = self.revocations.get() {

@@ -72,7 +72,7 @@ impl AccessControl {
         if user.is_disabled
             || is_expired
             || !token.is_for_aws
-            || token.secret.as_deref() != Some(secret_hash)
+            || token.secret_hash.as_deref() != Some(secret_hash)
         {
             return None;
         }

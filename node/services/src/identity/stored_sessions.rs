@@ -27,10 +27,13 @@ impl AccessControl {
         client: &ClientId,
         session: &Session,
     ) -> BoxFuture<'static, Option<Arc<Compiled>>> {
-        let Some(rule) = self.listeners.get(&session.listener) else {
+        let Some(listener_auth) = self.listeners.get(&session.listener) else {
             return Box::pin(ready(None));
         };
-        let common_name = match (rule.auth_method, rule.shared_names.as_slice()) {
+        let common_name = match (
+            listener_auth.auth_method,
+            listener_auth.shared_names.as_slice(),
+        ) {
             (AuthMethod::Certificate, _) => client.as_str(),
             (AuthMethod::SharedCertificate, [single_name]) => single_name.as_str(),
             (
@@ -47,7 +50,7 @@ impl AccessControl {
             certificate_id: session.principal.clone(),
             serial: String::new(),
         };
-        Box::pin(Arc::clone(self).stored_policy(rule.auth_method, client.clone(), leaf))
+        Box::pin(Arc::clone(self).stored_policy(listener_auth.auth_method, client.clone(), leaf))
     }
 
     /// For every method, `leaf` holds the session's principal.

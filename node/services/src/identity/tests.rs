@@ -336,10 +336,10 @@ async fn revoked_certificate_is_rejected_at_every_listener() {
         let id = CertificateIdentity::from_certificate(&chain[0])
             .unwrap()
             .certificate_id;
-        assert!(!fixture.access.has_revoked(&id));
+        assert!(!fixture.access.is_certificate_revoked(&id));
         let (id, until) = (id.parse().unwrap(), NOW);
         list.0.write().apply(RevocationUpdate::Refuse { id, until });
-        assert!(fixture.access.has_revoked(&id.to_string()));
+        assert!(fixture.access.is_certificate_revoked(&id.to_string()));
     }
 
     assert!(!fixture.accepts_https(&lamp).await && !fixture.stays_connected(&lamp));
@@ -441,7 +441,7 @@ fn policies(names: &[&str], is_attached: bool) -> Catalog {
                 name: name.clone(),
                 verb,
                 conditions: Conditions::default(),
-                by: "test".to_owned(),
+                caller: "test".to_owned(),
             };
             let decided = decide(
                 &catalog,

@@ -112,7 +112,7 @@ impl ClientCaStore {
         for (cas, other_cas) in [(before, after), (after, before)] {
             for ca in cas.iter().filter(|ca| !other_cas.contains(ca)) {
                 self.invalidations
-                    .add(Dependency::Ca(&RawNames::of(ca).subject));
+                    .add(Dependency::Ca(&RawNames::from_certificate(ca).subject));
             }
         }
     }

@@ -76,15 +76,15 @@ impl AccessControl {
     pub(super) async fn with_variables(
         &self,
         mut identity: Identity,
-        connect: Credentials<'_>,
+        credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
         if identity.policy.unresolved().next().is_some() {
             let source = Source {
-                address: connect.address,
-                chain: connect.certificates.unwrap_or_default(),
+                address: credentials.address,
+                chain: credentials.certificates.unwrap_or_default(),
             };
             let resolved =
-                Box::pin(self.resolve_variables(identity.policy, source, Some(connect))).await;
+                Box::pin(self.resolve_variables(identity.policy, source, Some(credentials))).await;
             identity.policy = resolved.map_err(|_unreachable| AuthError::Busy)?;
         }
         Ok(identity)
@@ -95,7 +95,7 @@ impl AccessControl {
         &self,
         policy: Arc<Compiled>,
         source: Source<'_>,
-        connect: Option<Credentials<'_>>,
+        credentials: Option<Credentials<'_>>,
     ) -> Result<Arc<Compiled>, Refused> {
         let needs_record = policy
             .unresolved()
@@ -111,11 +111,11 @@ impl AccessControl {
             Some(_) | None => None,
         };
 
-        let will = connect.and_then(|connect| connect.will_topic);
+        let will = credentials.and_then(|credentials| credentials.will_topic);
         Ok(source.bind(policy, &|_, variable| {
             Some(if variable == Variable::ConnectAttributes {
-                let persistent = connect
-                    .filter(|connect| connect.is_persistent)
+                let persistent = credentials
+                    .filter(|credentials| credentials.is_persistent)
                     .map(|_| "PersistentConnect");
                 persistent
                     .into_iter()
@@ -136,7 +136,7 @@ impl AccessControl {
 }
 
 /// Resolves the variables for an open connection, without I/O. Returns `None` if the client must reconnect for a lookup.
-pub(super) fn carry_over(
+pub(super) fn carry_over_variables(
     policy: Arc<Compiled>,
     client: ConnectedClient<'_>,
 ) -> Option<Arc<Compiled>> {

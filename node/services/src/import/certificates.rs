@@ -43,7 +43,7 @@ impl Importer<'_> {
             return Err(invalid(format!("its PEM text has the ID {}", parsed.id)));
         }
 
-        let mut loaded = self.load(key).await?;
+        let mut loaded = self.load_baseline(key).await?;
         let current = self.certificate(key).await?;
         if current.is_none()
             && certificates
@@ -61,7 +61,7 @@ impl Importer<'_> {
         let next = self.with_fields(parsed, &report.fields)?;
         check_skipped_things(current.as_ref(), &next, &source.skipped_things)?;
         if writes_inline_policy(current.as_ref(), &next) {
-            self.require(Kind::Policy, Verb::Write)?;
+            self.require_permission(Kind::Policy, Verb::Write)?;
         }
 
         report.unusable = self.unusable_reason(&next);
@@ -73,7 +73,7 @@ impl Importer<'_> {
             let revision = current.as_ref().map_or(0, |current| current.revision);
             self.store(next, revision).await?;
         }
-        self.save(loaded).await?;
+        self.save_baseline(loaded).await?;
         Ok(report)
     }
 
@@ -129,18 +129,18 @@ impl Importer<'_> {
         loaded.baseline.keep_denials(&source.deny_policies);
 
         // An interrupted import may have stored an inherited document without its baseline.
-        let mut settled = local.clone().unwrap_or_default();
-        settled.retain(|_, document| loaded.is_stored() || document.is_empty());
+        let mut settled_fields = local.clone().unwrap_or_default();
+        settled_fields.retain(|_, document| loaded.is_stored() || document.is_empty());
         loaded
             .baseline
-            .inherit_edits(&edits, &source.deny_policies, &settled, &mut report);
+            .inherit_edits(&edits, &source.deny_policies, &settled_fields, &mut report);
 
         if let Some(gain) =
             AccessGain::between(local.as_ref(), &report.fields, &source.deny_policies)
         {
             let rotation = Rotation {
                 id: &key.name,
-                linked: linked.filter(|_| gain.is_first_access(local.as_ref())),
+                linked_certificate: linked.filter(|_| gain.is_first_access(local.as_ref())),
                 gain,
                 siblings,
                 is_accepted: source.accepts_rotation,
@@ -153,7 +153,7 @@ impl Importer<'_> {
 
     pub(super) async fn list_edits(&self, key: &Key) -> ItemResult {
         let mut report = Report::default();
-        let loaded = self.load(key).await?;
+        let loaded = self.load_baseline(key).await?;
         let current = self.certificate(key).await?;
         let is_foreign = loaded.baseline.has_source() && !loaded.baseline.is_from(&self.run.source);
         let is_imported = loaded.is_stored()
@@ -165,7 +165,7 @@ impl Importer<'_> {
         }
 
         let id: CertificateId = key.name.parse().map_err(invalid)?;
-        let baseline = self.tracked(id, loaded, current.as_ref());
+        let baseline = self.tracked_baseline(id, loaded, current.as_ref());
         report.links = baseline.links(&self.run.source);
         for mut edit in baseline.into_edits() {
             let things = std::mem::take(&mut edit.things);
@@ -260,7 +260,7 @@ impl Importer<'_> {
     }
 
     pub(super) async fn withdraw_certificate(&self, key: &Key, status: Status) -> ItemResult {
-        let mut loaded = self.load(key).await?;
+        let mut loaded = self.load_baseline(key).await?;
         let mut report = Report::default();
         let Some(mut current) = self.certificate(key).await? else {
             return Ok(report);
@@ -293,7 +293,7 @@ impl Importer<'_> {
             self.claim(&mut loaded, Some(&fields), &fields)?;
         }
         loaded.baseline.set(&fields, STATUS);
-        self.save(loaded).await?;
+        self.save_baseline(loaded).await?;
 
         report.has_changed = true;
         report.problems.push(format!(

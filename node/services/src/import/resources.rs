@@ -47,11 +47,11 @@ impl Importer<'_> {
         dependencies: &[Key],
     ) -> ItemResult {
         let (kind, name) = parse_key(key)?;
-        self.require(kind, access::Verb::Read)?;
+        self.require_permission(kind, access::Verb::Read)?;
         let spec = apply_merge_patch(&JsonObject::default(), &members(spec).map_err(invalid)?);
         let remote = fields(kind, &spec);
 
-        let mut loaded = self.load(key).await?;
+        let mut loaded = self.load_baseline(key).await?;
         let catalog = self.services.catalog.read(Catalog::clone);
         let current = catalog.get(kind, &name);
         let before = current.map(|current| user_spec_of(kind, current));
@@ -63,14 +63,14 @@ impl Importer<'_> {
         let mut report = merge(&mut loaded, local.as_ref(), &remote);
         let mut result = current.map(|current| current.as_ref().clone());
         if report.has_changed {
-            self.require(kind, access::Verb::Write)?;
+            self.require_permission(kind, access::Verb::Write)?;
             let after = to_spec(&report.fields)?;
             let verb = match &before {
                 Some(before) => Verb::Merge(Json::Object(difference(before, &after)).to_text()),
                 None => Verb::Create(Json::Object(after).to_text()),
             };
-            let mut change = self.change(kind, &name, verb);
-            change.conditions.matches =
+            let mut change = self.new_change(kind, &name, verb);
+            change.conditions.if_match =
                 current.map(|current| RevisionMatch::OneOf(vec![current.revision]));
             result = Box::pin(self.apply(change, dependencies)).await?.or(result);
         }
@@ -83,7 +83,7 @@ impl Importer<'_> {
                 report.limits = limit_uses(&catalog, kind, &name, result);
             }
         }
-        self.save(loaded).await?;
+        self.save_baseline(loaded).await?;
         Ok(report)
     }
 
@@ -97,7 +97,7 @@ impl Importer<'_> {
     }
 
     pub(super) async fn check_sink(&self, key: &Key, resource: Option<&str>) -> ItemResult {
-        self.require(Kind::Sink, access::Verb::Write)?;
+        self.require_permission(Kind::Sink, access::Verb::Write)?;
         let name = Name::parse(&key.name).map_err(invalid)?;
         let sinks = &self.services.cluster.0.sinks;
         sinks.test(&name, resource).await.map_err(invalid)?;
@@ -109,7 +109,11 @@ impl Importer<'_> {
         &self,
         items: &[Item],
     ) -> Result<PreparedDeletions, ServiceError> {
-        if self.run.dry_run || self.require(Kind::Policy, access::Verb::Delete).is_err() {
+        if self.run.dry_run
+            || self
+                .require_permission(Kind::Policy, access::Verb::Delete)
+                .is_err()
+        {
             return Ok(PreparedDeletions::new());
         }
 
@@ -129,10 +133,10 @@ impl Importer<'_> {
     pub(super) async fn delete_resource(
         &self,
         key: &Key,
-        prepared: &PreparedDeletions,
+        deletions: &PreparedDeletions,
     ) -> ItemResult<()> {
         let (kind, name) = parse_key(key)?;
-        self.require(kind, access::Verb::Delete)?;
+        self.require_permission(kind, access::Verb::Delete)?;
         if self
             .services
             .catalog
@@ -143,7 +147,7 @@ impl Importer<'_> {
 
         if kind == Kind::Policy {
             let actor = &self.caller.name;
-            let holder = match prepared.get(&name) {
+            let holder = match deletions.get(&name) {
                 Some(Ok(if_unchanged)) => {
                     Box::pin(policies::revise(
                         self.services,
@@ -174,7 +178,7 @@ impl Importer<'_> {
         if kind == Kind::Group {
             self.check_no_policy_holder(&name).await?;
         }
-        Box::pin(self.apply(self.change(kind, &name, Verb::Delete), &[]))
+        Box::pin(self.apply(self.new_change(kind, &name, Verb::Delete), &[]))
             .await
             .map(drop)
     }
@@ -221,7 +225,11 @@ impl Importer<'_> {
         }
     }
 
-    pub(super) fn require(&self, kind: Kind, verb: access::Verb) -> Result<(), ServiceError> {
+    pub(super) fn require_permission(
+        &self,
+        kind: Kind,
+        verb: access::Verb,
+    ) -> Result<(), ServiceError> {
         if self.caller.permissions.scope(Area::Catalog(kind), verb) == AccessScope::Everything {
             return Ok(());
         }
@@ -233,13 +241,13 @@ impl Importer<'_> {
         Err(ServiceError::new(error::Kind::Forbidden).with_detail(detail))
     }
 
-    fn change(&self, kind: Kind, name: &Name, verb: Verb) -> Change {
+    fn new_change(&self, kind: Kind, name: &Name, verb: Verb) -> Change {
         Change {
             kind,
             name: name.clone(),
             verb,
             conditions: Conditions::default(),
-            by: self.caller.name.to_string(),
+            caller: self.caller.name.to_string(),
         }
     }
 
@@ -280,7 +288,7 @@ impl Importer<'_> {
             } else {
                 "{}"
             };
-            let create = self.change(kind, &name, Verb::Create(spec.to_owned()));
+            let create = self.new_change(kind, &name, Verb::Create(spec.to_owned()));
             if let Ok(Decision::Put(placeholder)) = decide(&catalog, &create, 1, now) {
                 catalog.put(kind, &name, Some(placeholder));
             }

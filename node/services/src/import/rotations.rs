@@ -31,7 +31,7 @@ pub(super) struct Rotation<'a> {
     pub(super) id: &'a str,
     pub(super) gain: AccessGain,
     pub(super) siblings: &'a Siblings,
-    pub(super) linked: Option<&'a str>,
+    pub(super) linked_certificate: Option<&'a str>,
     pub(super) is_accepted: bool,
 }
 
@@ -39,16 +39,16 @@ impl Rotation<'_> {
     /// Describes the withdrawals that the gain would undo, by the ID of their certificate.
     fn undone_withdrawals(
         &self,
-        own: &Baseline,
+        baseline: &Baseline,
         merged: &Fields,
     ) -> ItemResult<BTreeMap<String, String>> {
-        let mut undone = BTreeMap::new();
-        if let Some(linked) = self.linked {
+        let mut withdrawals = BTreeMap::new();
+        if let Some(linked) = self.linked_certificate {
             let change = "may be its predecessor, and lost access";
-            undone.insert(linked.to_owned(), change.to_owned());
+            withdrawals.insert(linked.to_owned(), change.to_owned());
         }
-        if let Some(change) = own.undone_withdrawal(merged, &self.gain.own_policies()) {
-            undone.insert(self.id.to_owned(), change);
+        if let Some(change) = baseline.undone_withdrawal(merged, &self.gain.own_policies()) {
+            withdrawals.insert(self.id.to_owned(), change);
         }
 
         for (thing, _) in names_in(merged, THING) {
@@ -60,11 +60,11 @@ impl Rotation<'_> {
             let policies = self.gain.policies_of(thing, siblings);
             for sibling in siblings.iter().filter(|sibling| sibling.id != self.id) {
                 if let Some(change) = sibling.baseline.undone_withdrawal(merged, &policies) {
-                    undone.insert(sibling.id.clone(), format!("of {thing} {change}"));
+                    withdrawals.insert(sibling.id.clone(), format!("of {thing} {change}"));
                 }
             }
         }
-        Ok(undone)
+        Ok(withdrawals)
     }
 }
 
@@ -92,14 +92,14 @@ impl Importer<'_> {
         });
     }
 
-    fn may_deny(&self, name: &str, inline: &str) -> bool {
-        let policy = if inline.is_empty() {
+    fn may_deny(&self, name: &str, inline_document: &str) -> bool {
+        let policy = if inline_document.is_empty() {
             self.services.catalog.read(|catalog| {
                 let resource = catalog.get(Kind::Policy, &Name::parse(name).ok()?)?;
                 Policy::parse(&Kind::Policy.redact(&resource.spec)).ok()
             })
         } else {
-            Policy::parse(inline).ok()
+            Policy::parse(inline_document).ok()
         };
         policy.is_none_or(|policy| policy.denials().is_some())
     }
@@ -111,21 +111,21 @@ impl Importer<'_> {
         baseline: &mut Baseline,
         report: &mut Report,
     ) -> ItemResult<()> {
-        let mut undone = rotation.undone_withdrawals(baseline, &report.fields)?;
+        let mut withdrawals = rotation.undone_withdrawals(baseline, &report.fields)?;
         // The removal of an expired record must not release its successor.
-        if undone.is_empty()
+        if withdrawals.is_empty()
             && let Some(blocker) = baseline.blocker()
             && self
                 .certificate(&Key::new(CERTIFICATE, blocker))
                 .await?
                 .is_none()
         {
-            undone.insert(blocker.to_owned(), "lost access".to_owned());
+            withdrawals.insert(blocker.to_owned(), "lost access".to_owned());
         }
 
         baseline.set_blocker(None);
-        for (other, change) in undone {
-            let cause = format!("the certificate {other} {change} in Umbel");
+        for (other_id, change) in withdrawals {
+            let cause = format!("the certificate {other_id} {change} in Umbel");
             if rotation.is_accepted {
                 report
                     .warnings
@@ -137,7 +137,7 @@ impl Importer<'_> {
                     "{effect}, because {cause}: withdraw the access in the source too, or accept it with `--ignore rotation/{}`",
                     rotation.id
                 ));
-                baseline.set_blocker(Some(other));
+                baseline.set_blocker(Some(other_id));
                 break;
             }
         }
@@ -145,7 +145,7 @@ impl Importer<'_> {
     }
 
     /// Returns a baseline with all withdrawals so far.
-    pub(super) fn tracked(
+    pub(super) fn tracked_baseline(
         &self,
         id: CertificateId,
         loaded: LoadedBaseline,
@@ -175,11 +175,11 @@ impl Importer<'_> {
 
     /// Runs before the writes of a batch. A record changes before its baseline, and in between that looks like a withdrawal.
     pub(super) async fn read_siblings(&self, items: &[Item]) -> Result<Siblings, ServiceError> {
-        let mut copies: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut ids_by_thing: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for item in items {
             if let Action::Certificate(copy) = &item.action {
                 for thing in &copy.things {
-                    copies
+                    ids_by_thing
                         .entry(thing.clone())
                         .or_default()
                         .push(item.key.name.clone());
@@ -187,7 +187,7 @@ impl Importer<'_> {
             }
         }
 
-        let reads = stream::iter(copies).map(|(thing, ids)| async move {
+        let reads = stream::iter(ids_by_thing).map(|(thing, ids)| async move {
             let siblings = Box::pin(self.siblings_of(&thing, &ids)).await;
             match siblings {
                 Ok(siblings) => Ok((thing, Ok(siblings))),
@@ -199,11 +199,11 @@ impl Importer<'_> {
     }
 
     /// `copied` has the IDs of the thing's certificates in this batch.
-    async fn siblings_of(&self, thing: &str, copied: &[String]) -> ItemResult<Vec<Sibling>> {
+    async fn siblings_of(&self, thing: &str, imported_ids: &[String]) -> ItemResult<Vec<Sibling>> {
         let device = DeviceId::parse(thing).map_err(invalid)?;
         let mut ids = Box::pin(self.services.fleet.certificate_history(&device)).await?;
-        if let [only] = copied {
-            ids.retain(|id| id.to_string() != *only);
+        if let [single_id] = imported_ids {
+            ids.retain(|id| id.to_string() != *single_id);
         }
 
         let mut records = BTreeMap::new();
@@ -217,13 +217,13 @@ impl Importer<'_> {
         let mut siblings = Vec::new();
         for id in ids {
             let key = Key::new(CERTIFICATE, &id.to_string());
-            let loaded = self.load(&key).await?;
+            let loaded = self.load_baseline(&key).await?;
             let current = records.get(&id);
             if current.is_some_and(|current| is_renewed(current, &records)) {
                 continue;
             }
 
-            let mut baseline = self.tracked(id, loaded, current);
+            let mut baseline = self.tracked_baseline(id, loaded, current);
             let attached = current.filter(|current| current.is_attached_to(&device));
             if current.is_some() && attached.is_none() {
                 baseline.track_lost_thing(thing);

@@ -103,10 +103,10 @@ impl<'a> Importer<'a> {
                 return Err(ServiceError::invalid("#/run/source", "invalid", detail));
             }
 
-            let prepared = &Box::pin(self.prepare_deletions(&items)).await?;
+            let deletions = &Box::pin(self.prepare_deletions(&items)).await?;
             let siblings = &Box::pin(self.read_siblings(&items)).await?;
             let reports = stream::iter(items).map(|item| async move {
-                match self.execute_item(&item, prepared, siblings).await {
+                match self.execute_item(&item, deletions, siblings).await {
                     Ok(report) => Ok(report),
                     Err(ItemError::Failed(failure)) => Ok(Report::from(failure)),
                     Err(ItemError::Retry(error)) => Err(error),
@@ -122,7 +122,7 @@ impl<'a> Importer<'a> {
     fn execute_item<'b>(
         &'b self,
         item: &'b Item,
-        prepared: &'b PreparedDeletions,
+        deletions: &'b PreparedDeletions,
         siblings: &'b Siblings,
     ) -> BoxFuture<'b, ItemResult> {
         let key = &item.key;
@@ -152,8 +152,8 @@ impl<'a> Importer<'a> {
             (Action::ListEdits, CERTIFICATE) => Box::pin(self.list_edits(key)),
             (Action::ListRefused, CERTIFICATE) => Box::pin(ready(Ok(self.list_refused(&key.name)))),
             (Action::CheckOrigin, _) => Box::pin(self.check_origin(key)),
-            (Action::Delete, _) => Box::pin(self.delete(key, prepared)),
-            (Action::DeleteInlined, "policy") => Box::pin(self.delete_inlined(key, prepared)),
+            (Action::Delete, _) => Box::pin(self.delete(key, deletions)),
+            (Action::DeleteInlined, "policy") => Box::pin(self.delete_inlined(key, deletions)),
             (Action::CheckSink { resource }, _) => {
                 Box::pin(self.check_sink(key, resource.as_deref()))
             },
@@ -175,7 +175,7 @@ impl<'a> Importer<'a> {
     }
 
     /// Assumes that all nodes are configured like this one.
-    fn check_listeners(&self, devices: usize) -> Report {
+    fn check_listeners(&self, device_count: usize) -> Report {
         let services = self.services;
         let mut report = Report::default();
         if !services.identity.accepts_registered() {
@@ -183,15 +183,15 @@ impl<'a> Importer<'a> {
         }
 
         let map = services.cluster.0.control_plane.map();
-        let nodes = map
+        let gateway_count = map
             .members()
             .filter(|(_, node)| node.profile.roles.gateway)
             .count();
         if let Some(max) = services.mqtt_connections_max.get()
-            && devices > max.saturating_mul(nodes)
+            && device_count > max.saturating_mul(gateway_count)
         {
             report.problems.push(format!(
-                "{devices} devices exceed {nodes} node(s) with {max} connections each: raise `mqtt.max_connections` and the open file limit, or add nodes"
+                "{device_count} devices exceed {gateway_count} node(s) with {max} connections each: raise `mqtt.max_connections` and the open file limit, or add nodes"
             ));
         }
         report
@@ -205,7 +205,7 @@ impl<'a> Importer<'a> {
         format!("import/{key}")
     }
 
-    pub(super) async fn load(&self, key: &Key) -> ItemResult<LoadedBaseline> {
+    pub(super) async fn load_baseline(&self, key: &Key) -> ItemResult<LoadedBaseline> {
         let store = self.services.fleet.kv()?;
         let stored = Box::pin(store.get(&self.storage_key(key))).await?;
         let baseline = stored
@@ -221,7 +221,7 @@ impl<'a> Importer<'a> {
         })
     }
 
-    pub(super) async fn save(&self, loaded: LoadedBaseline) -> ItemResult<()> {
+    pub(super) async fn save_baseline(&self, loaded: LoadedBaseline) -> ItemResult<()> {
         let text = serde_json::to_string(&loaded.baseline).map_err(invalid)?;
         if self.run.dry_run || loaded.stored.as_ref() == Some(&text) {
             return Ok(());
@@ -230,7 +230,8 @@ impl<'a> Importer<'a> {
         let store = self.services.fleet.kv()?;
         let key = self.storage_key(&loaded.key);
         let result =
-            Box::pin(store.swap(&key, loaded.stored, text.clone(), KvStore::FOREVER)).await?;
+            Box::pin(store.compare_and_swap(&key, loaded.stored, text.clone(), KvStore::FOREVER))
+                .await?;
         if result == Some(text) {
             Ok(())
         } else {
@@ -260,7 +261,7 @@ impl<'a> Importer<'a> {
     }
 
     async fn check_origin(&self, key: &Key) -> ItemResult {
-        let loaded = self.load(key).await?;
+        let loaded = self.load_baseline(key).await?;
         let mut report = Report::default();
         if loaded.baseline.is_from(&self.run.source) {
             report.obsolete.push(key.clone());
@@ -306,18 +307,18 @@ impl<'a> Importer<'a> {
         Ok(())
     }
 
-    async fn delete_inlined(&self, key: &Key, prepared: &PreparedDeletions) -> ItemResult {
-        let mut loaded = self.load(key).await?;
+    async fn delete_inlined(&self, key: &Key, deletions: &PreparedDeletions) -> ItemResult {
+        let mut loaded = self.load_baseline(key).await?;
         loaded.baseline.remove_source(&self.run.source);
         if !loaded.baseline.has_source() && !self.run.dry_run {
-            Box::pin(self.delete_resource(key, prepared)).await?;
+            Box::pin(self.delete_resource(key, deletions)).await?;
         }
-        self.save(loaded).await?;
+        self.save_baseline(loaded).await?;
         Ok(Report::default())
     }
 
-    async fn delete(&self, key: &Key, prepared: &PreparedDeletions) -> ItemResult {
-        let mut loaded = self.load(key).await?;
+    async fn delete(&self, key: &Key, deletions: &PreparedDeletions) -> ItemResult {
+        let mut loaded = self.load_baseline(key).await?;
         let mut report = Report::default();
         if !loaded.baseline.is_from(&self.run.source) {
             return Ok(report);
@@ -336,11 +337,11 @@ impl<'a> Importer<'a> {
                 THING => Box::pin(self.delete_thing(key)).await?,
                 SHADOW => Box::pin(self.delete_shadow(key)).await?,
                 CERTIFICATE => Box::pin(self.retire_certificate(key, &mut loaded.baseline)).await?,
-                _ => Box::pin(self.delete_resource(key, prepared)).await?,
+                _ => Box::pin(self.delete_resource(key, deletions)).await?,
             }
             report.has_changed = true;
         }
-        self.save(loaded).await?;
+        self.save_baseline(loaded).await?;
         Ok(report)
     }
 }

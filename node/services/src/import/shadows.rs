@@ -69,12 +69,12 @@ impl Importer<'_> {
         thing_type: Option<&str>,
     ) -> ItemResult {
         let target = Target::parse(key)?;
-        let remote = self.snapshot(document.as_bytes())?;
-        let mut loaded = self.load(key).await?;
+        let remote = self.parse_snapshot(document.as_bytes())?;
+        let mut loaded = self.load_baseline(key).await?;
         let body = self.request(&target, Verb::Get, Bytes::new()).await?;
         let current = body
             .as_ref()
-            .map(|body| self.snapshot(body))
+            .map(|body| self.parse_snapshot(body))
             .transpose()?
             .unwrap_or_default();
         let local = body.is_some().then_some(&current.sections);
@@ -90,7 +90,7 @@ impl Importer<'_> {
         if report.has_changed || is_newer {
             let payload = encode(&sections, &current, &remote);
             if self.run.dry_run {
-                let next = self.snapshot(payload.as_bytes())?;
+                let next = self.parse_snapshot(payload.as_bytes())?;
                 let mut record = DeviceRecord::new(Kind::Device, self.services.clock.wall());
                 record.attributes.device_type = thing_type.map(str::to_owned);
                 let fleet = self.services.fleet.local();
@@ -101,7 +101,7 @@ impl Importer<'_> {
                 self.request(&target, Verb::Update, payload.into()).await?;
             }
         }
-        self.save(loaded).await?;
+        self.save_baseline(loaded).await?;
         Ok(report)
     }
 
@@ -137,12 +137,12 @@ impl Importer<'_> {
     pub(super) async fn shadow_fields(&self, key: &Key) -> ItemResult<Option<Fields>> {
         let target = Target::parse(key)?;
         let body = self.request(&target, Verb::Get, Bytes::new()).await?;
-        let snapshot = body.map(|body| self.snapshot(&body)).transpose()?;
+        let snapshot = body.map(|body| self.parse_snapshot(&body)).transpose()?;
         Ok(snapshot.map(|snapshot| snapshot.sections))
     }
 
     /// Finds the earlier copies that are not among `present`, and checks the quota of named shadows.
-    pub(super) async fn compare_shadows(&self, key: &Key, present: &[String]) -> ItemResult {
+    pub(super) async fn compare_shadows(&self, key: &Key, source_names: &[String]) -> ItemResult {
         let target = Target::parse(key)?;
         let mut names = BTreeSet::from([key.name.clone()]);
         let mut after = None;
@@ -162,8 +162,12 @@ impl Importer<'_> {
         let mut report = Report::default();
         for name in &names {
             let shadow = Key::new(SHADOW, name);
-            if !present.contains(name)
-                && self.load(&shadow).await?.baseline.is_from(&self.run.source)
+            if !source_names.contains(name)
+                && self
+                    .load_baseline(&shadow)
+                    .await?
+                    .baseline
+                    .is_from(&self.run.source)
                 && (*name != key.name
                     || self
                         .request(&target, Verb::Get, Bytes::new())
@@ -174,7 +178,7 @@ impl Importer<'_> {
             }
         }
 
-        names.extend(present.iter().cloned());
+        names.extend(source_names.iter().cloned());
         let count = names.len() - 1;
         let max = self.services.fleet.local().named_shadows_max();
         if count > max {
@@ -214,7 +218,7 @@ impl Importer<'_> {
         }
     }
 
-    fn snapshot(&self, body: &[u8]) -> ItemResult<Snapshot> {
+    fn parse_snapshot(&self, body: &[u8]) -> ItemResult<Snapshot> {
         let limits = self.services.fleet.local().shadow_limits();
         let shadow = shadow::read_imported(body, self.services.clock.wall(), &limits)
             .map_err(shadow_error)?;

@@ -24,7 +24,7 @@ impl Importer<'_> {
         let remote = fields(&remote.map_err(invalid)?);
 
         let devices = self.services.devices.without_events();
-        let mut loaded = self.load(key).await?;
+        let mut loaded = self.load_baseline(key).await?;
         let record = devices.get(&id).await?.map(|device| device.record);
         let before = record
             .as_ref()
@@ -68,7 +68,7 @@ impl Importer<'_> {
                 Err(error) => return Err(edit_error(error)),
             }
         }
-        self.save(loaded).await?;
+        self.save_baseline(loaded).await?;
         Ok(report)
     }
 

@@ -39,8 +39,8 @@ pub(super) fn describe() {
 pub(super) struct ProvisioningLog {
     services: Weak<Services>,
     /// Unique per process. Together with `count`, it identifies an entry.
-    origin: u64,
-    count: AtomicU64,
+    process_id: u64,
+    next_number: AtomicU64,
     denials: Arc<Mutex<DenialAggregator>>,
 }
 
@@ -48,8 +48,8 @@ impl ProvisioningLog {
     pub(super) fn new(services: &Arc<Services>) -> Self {
         Self {
             services: Arc::downgrade(services),
-            origin: rand::random(),
-            count: AtomicU64::new(0),
+            process_id: rand::random(),
+            next_number: AtomicU64::new(0),
             denials: Arc::default(),
         }
     }
@@ -99,11 +99,13 @@ impl ProvisioningLog {
             ..entry
         });
 
-        let first = entry.and_then(|entry| self.denials.lock().add(entry.bounded()));
-        let Some(first) = first else { return };
+        let first_denial = entry.and_then(|entry| self.denials.lock().add(entry.bounded()));
+        let Some(first_denial) = first_denial else {
+            return;
+        };
         tracing::info!(client = %requester.client, address = %requester.address, door = method.as_str(), code = error.code, why = error.reason,
             "provisioning request rejected");
-        self.write(vec![first]);
+        self.write(vec![first_denial]);
         self.schedule_summary();
     }
 
@@ -163,9 +165,9 @@ impl ProvisioningLog {
         counter!(PROVISIONING_REQUESTS, "outcome" => label).increment(1);
 
         let device = device.map(|device| device.as_str().to_owned());
-        let entry = self.anonymous(status).map(|entry| Entry {
+        let entry = self.anonymous_entry(status).map(|entry| Entry {
             // Repeats are aggregated per claimed device ID.
-            by: device.clone().unwrap_or_default(),
+            caller: device.clone().unwrap_or_default(),
             address,
             verb: EnrolmentMethod::F2.verb().to_owned(),
             kind: "device".to_owned(),
@@ -180,8 +182,10 @@ impl ProvisioningLog {
             return self.write(entry.into_iter().collect());
         }
 
-        let first = entry.and_then(|entry| self.denials.lock().add(entry.bounded()));
-        let Some(first) = first else { return };
+        let first_denial = entry.and_then(|entry| self.denials.lock().add(entry.bounded()));
+        let Some(first_denial) = first_denial else {
+            return;
+        };
         if let Err(EnrolmentError { reason, .. }) = outcome {
             tracing::info!(
                 device,
@@ -189,7 +193,7 @@ impl ProvisioningLog {
                 "controller certificate request rejected"
             );
         }
-        self.write(vec![first]);
+        self.write(vec![first_denial]);
         self.schedule_summary();
     }
 
@@ -210,24 +214,24 @@ impl ProvisioningLog {
 
     fn entry(&self, requester: &Requester, status: u16) -> Option<Entry> {
         Some(Entry {
-            by: requester.client.as_str().to_owned(),
-            proof: AuditCredential::Certificate(requester.principal.as_ref().to_owned()),
+            caller: requester.client.as_str().to_owned(),
+            credential: AuditCredential::Certificate(requester.principal.as_ref().to_owned()),
             address: Some(requester.address),
-            ..self.anonymous(status)?
+            ..self.anonymous_entry(status)?
         })
     }
 
-    fn anonymous(&self, status: u16) -> Option<Entry> {
+    fn anonymous_entry(&self, status: u16) -> Option<Entry> {
         let at = self.services.upgrade()?.clock.wall();
-        let number = self.count.fetch_add(1, Ordering::Relaxed);
-        let origin = self.origin;
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let origin = self.process_id;
         let audit_id = AuditId { at, origin, number };
 
         Some(Entry {
-            request: audit_id.text(),
-            stamp: audit_id,
-            by: String::new(),
-            proof: AuditCredential::Nothing,
+            request_id: audit_id.text(),
+            id: audit_id,
+            caller: String::new(),
+            credential: AuditCredential::Nothing,
             address: None,
             verb: EnrolmentMethod::Claim.verb().to_owned(),
             kind: "template".to_owned(),

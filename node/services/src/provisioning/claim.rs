@@ -164,9 +164,9 @@ impl ProvisioningService {
         }
 
         let device = &thing.name;
-        let renewal = self.renewal(requester).await?;
+        let renewal = self.renewal_of_requester(requester).await?;
         let holds_name = self.holds_unused_name(requester, device).await?;
-        self.apply(name, &resolved, certificate, renewal, holds_name)
+        self.apply_template(name, &resolved, certificate, renewal, holds_name)
             .await?;
         self.audit_log.record_provisioned(requester, name, device);
         Ok(json!({
@@ -190,13 +190,16 @@ impl ProvisioningService {
             view.record.listed
                 && attributes.unattached_use
                     == Some(UnattachedUse::from_certificate_id(&requester.principal))
-                && !attributes.free.contains_key(ENROLLMENT_ATTRIBUTE)
+                && !attributes.free_form.contains_key(ENROLLMENT_ATTRIBUTE)
         });
         Ok(is_unused && router.certificates_of(device).await?.is_empty())
     }
 
     /// Returns the renewal if the client connected with a device certificate.
-    async fn renewal(&self, requester: &Requester) -> Result<Option<Renewal>, ProvisioningError> {
+    async fn renewal_of_requester(
+        &self,
+        requester: &Requester,
+    ) -> Result<Option<Renewal>, ProvisioningError> {
         // An app chooses its client ID, so that ID proves nothing.
         let device = requester
             .client

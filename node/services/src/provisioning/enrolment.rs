@@ -71,7 +71,7 @@ pub enum CertificateSource {
     New {
         request: SigningRequest,
         /// The signing CA.
-        authority: Option<Name>,
+        ca: Option<Name>,
         /// Overrides the configured validity. Only a user can extend it.
         validity: Option<Duration>,
     },
@@ -137,7 +137,7 @@ pub async fn enrol(
         let signed = match &source {
             CertificateSource::New {
                 request: csr,
-                authority: ca_name,
+                ca: ca_name,
                 validity,
             } => {
                 let signing = issuer.sign(SigningOrder {
@@ -160,7 +160,7 @@ pub async fn enrol(
                     Either::Left(signed) => signed,
                     // Activate last. The client already holds the certificate, and must not gain a
                     // device ID that another client won.
-                    Either::Right(pending) => issuer.hand_out(&device, pending).await?,
+                    Either::Right(pending) => issuer.assign_pending(&device, pending).await?,
                 };
                 let is_renewal = matches!(credential, EnrolmentCredential::Renewal(..));
                 if !is_renewal {
@@ -187,11 +187,11 @@ pub async fn enrol(
 /// Keeps the holder of a stolen certificate from renewing it for decades.
 fn permitted_validity(
     services: &Services,
-    proof: &EnrolmentCredential,
+    credential: &EnrolmentCredential,
     requested: Option<Duration>,
 ) -> Result<Option<Duration>, ServiceError> {
     let max = services.issuer.validity.device;
-    if requested > Some(max) && !matches!(proof, EnrolmentCredential::User(_)) {
+    if requested > Some(max) && !matches!(credential, EnrolmentCredential::User(_)) {
         let detail = format!(
             "a device can request a validity of at most {}: raise `provisioning.certificate_validity`, or use an API token",
             span_text(max)
@@ -209,7 +209,11 @@ async fn check_not_imported(
     is_repeat: bool,
 ) -> Result<(), ServiceError> {
     let is_protected = current.is_some_and(|current| {
-        let marker = current.record.attributes.free.get(ENROLLMENT_ATTRIBUTE);
+        let marker = current
+            .record
+            .attributes
+            .free_form
+            .get(ENROLLMENT_ATTRIBUTE);
         marker.is_none_or(|marker| marker != ENROLLMENT_ALLOWED)
     });
     let is_claim = matches!(credential, EnrolmentCredential::Bootstrap(_)) && !is_repeat;
@@ -262,7 +266,7 @@ pub async fn check_unprovisioned(
     let is_decided = current.is_none_or(|view| {
         view.record
             .attributes
-            .free
+            .free_form
             .contains_key(ENROLLMENT_ATTRIBUTE)
     });
     if is_decided {
@@ -358,10 +362,10 @@ fn spawn_record_enrolment(
     services: &Arc<Services>,
     recent_enrolments: &RecentEnrolments,
     device: DeviceId,
-    key: String,
+    key_id: String,
 ) {
-    let marker = enrollment_marker(services.clock.wall(), &key);
-    recent_enrolments.add(device.clone(), key);
+    let marker = enrollment_marker(services.clock.wall(), &key_id);
+    recent_enrolments.add(device.clone(), key_id);
 
     let recent_enrolments = recent_enrolments.clone();
     let services = Arc::clone(services);

@@ -51,36 +51,36 @@ pub struct Credentials {
 pub struct F2Issuer {
     issuer: Arc<CertificateIssuer>,
     audit_log: ProvisioningLog,
-    valid_for: Duration,
+    validity: Duration,
     locks: Vec<Mutex<()>>,
 }
 
 impl F2Issuer {
-    pub fn new(services: &Arc<Services>, valid_for: Duration) -> Self {
+    pub fn new(services: &Arc<Services>, validity: Duration) -> Self {
         Self {
             issuer: Arc::clone(&services.issuer),
             audit_log: ProvisioningLog::new(services),
-            valid_for,
+            validity,
             locks: (0..LOCKS).map(|_| Mutex::default()).collect(),
         }
     }
 
     /// Returns the credentials, and `true` if this request created them.
     async fn credentials(&self, mac: Mac) -> Result<(Credentials, bool), EnrolmentError> {
-        let too_old = || {
-            declined(
+        let upgrade_error = || {
+            enrolment_error(
                 503,
                 "a node of the cluster runs release 0.1: update it first",
             )
         };
-        let store = self.issuer.router.controllers().ok_or_else(too_old)?;
+        let store = self.issuer.router.controllers().ok_or_else(upgrade_error)?;
         let site = self.admit(&store, mac).await?;
         let cipher = self
             .issuer
             .signers
             .ensure_cipher()
             .await
-            .map_err(|error| declined(503, error))?;
+            .map_err(|error| enrolment_error(503, error))?;
 
         let lock = self
             .locks
@@ -101,7 +101,7 @@ impl F2Issuer {
                 .await?;
         }
 
-        Err(declined(
+        Err(enrolment_error(
             500,
             "a newly issued certificate is not valid: check whether its CA has expired",
         ))
@@ -114,8 +114,8 @@ impl F2Issuer {
         mac: Mac,
     ) -> Result<Option<String>, EnrolmentError> {
         let device = mac.device();
-        if self.issuer.access.has_revoked_device(&device) {
-            return Err(declined(
+        if self.issuer.access.is_device_revoked(&device) {
+            return Err(enrolment_error(
                 403,
                 "all certificates of this controller are revoked, until an operator readmits it",
             ));
@@ -124,7 +124,7 @@ impl F2Issuer {
         let view = self.issuer.router.device(&device).await.map_err(busy)?;
         let is_listed = view.as_ref().is_some_and(|view| view.record.listed);
         if self.issuer.admission() == Admission::Listed && !is_listed {
-            return Err(declined(
+            return Err(enrolment_error(
                 403,
                 "only registered devices are admitted: import the metadata of this controller first",
             ));
@@ -137,7 +137,7 @@ impl F2Issuer {
         // permissions.
         let attributes = &view.record.attributes;
         let is_controller = match attributes
-            .free
+            .free_form
             .get(device::PROFILE_ATTRIBUTE)
             .or(attributes.device_type.as_ref())
         {
@@ -150,7 +150,7 @@ impl F2Issuer {
                 .is_some(),
         };
         if !is_controller {
-            return Err(declined(
+            return Err(enrolment_error(
                 403,
                 "the device of this name is not known as a controller: its type or profile must be `f2`",
             ));
@@ -167,12 +167,12 @@ impl F2Issuer {
         cipher: &SecretCipher,
     ) -> Result<Option<Credentials>, EnrolmentError> {
         let der = CertificateDer::from_pem_slice(stored.certificate.as_bytes())
-            .map_err(|error| declined(500, error))?;
+            .map_err(|error| enrolment_error(500, error))?;
         let issuer = CertificateDer::from(stored.issuer.clone());
         let record = certificates::parse_certificate_record(&der, std::slice::from_ref(&issuer))
-            .map_err(|error| declined(500, error))?;
+            .map_err(|error| enrolment_error(500, error))?;
         let not_after = ValidityPeriod::from_certificate(&der)
-            .map_err(|error| declined(500, error))?
+            .map_err(|error| enrolment_error(500, error))?
             .not_after;
         let expires_at =
             Timestamp::from_millis(u64::try_from(not_after).unwrap_or_default() * 1000);
@@ -185,7 +185,7 @@ impl F2Issuer {
                 .catalog_cas()
                 .iter()
                 .any(|ca| ca.certificate == issuer);
-        let key = cipher.decrypt(&encryption_context(mac), &stored.sealed_key);
+        let key = cipher.decrypt(&encryption_context(mac), &stored.encrypted_key);
         let Some(key) = key.filter(|_| is_known && self.issuer.signers.now() < expires_at) else {
             return Ok(None);
         };
@@ -194,7 +194,7 @@ impl F2Issuer {
             Status::Active => {},
             Status::Revoked => return Ok(None),
             Status::Inactive | Status::PendingActivation => {
-                return Err(declined(
+                return Err(enrolment_error(
                     403,
                     "the certificate of this controller is deactivated: activate it, or revoke it to get a new one",
                 ));
@@ -223,7 +223,7 @@ impl F2Issuer {
             return Ok(existing.status);
         }
         // The record was deleted, but the revocation remains.
-        if self.issuer.access.has_revoked(&id.to_string()) {
+        if self.issuer.access.is_certificate_revoked(&id.to_string()) {
             return Ok(Status::Revoked);
         }
 
@@ -273,21 +273,22 @@ impl F2Issuer {
                     csr: Some(&csr),
                     ca: None,
                     site,
-                    validity: self.valid_for,
+                    validity: self.validity,
                 })
             });
-        let signed = signed.map_err(|error| declined(500, error))?;
+        let signed = signed.map_err(|error| enrolment_error(500, error))?;
 
         let sealed_key = cipher.encrypt(&encryption_context(mac), &key.pem());
         let issued = IssuedCertificate {
             certificate: signed.certificate.pem,
-            sealed_key: sealed_key.ok_or_else(|| declined(500, "the key cannot be encrypted"))?,
+            encrypted_key: sealed_key
+                .ok_or_else(|| enrolment_error(500, "the key cannot be encrypted"))?,
             issuer: signed.issuer.to_vec(),
         };
         let key = Key::Certificate(mac);
         let after = Some(Record::Certificate(issued));
         store
-            .swap(Change { key, before, after })
+            .compare_and_swap(Change { key, before, after })
             .await
             .map_err(busy)
     }
@@ -308,9 +309,9 @@ impl F2Issuer {
     }
 
     /// Records a request without a valid MAC address.
-    pub fn malformed(&self, reason: &str, address: Option<IpAddr>) {
+    pub fn record_malformed(&self, reason: &str, address: Option<IpAddr>) {
         self.audit_log
-            .record_f2_request(None, address, Err(&declined(400, reason)));
+            .record_f2_request(None, address, Err(&enrolment_error(400, reason)));
     }
 }
 
@@ -319,20 +320,20 @@ fn encryption_context(mac: Mac) -> String {
     format!("controller/{mac}/key")
 }
 
-fn declined(status: u16, reason: impl std::fmt::Display) -> EnrolmentError {
+fn enrolment_error(status: u16, reason: impl std::fmt::Display) -> EnrolmentError {
     let reason = reason.to_string();
     EnrolmentError { status, reason }
 }
 
 fn busy(error: Refused) -> EnrolmentError {
-    declined(503, format!("{error}: try again"))
+    enrolment_error(503, format!("{error}: try again"))
 }
 
 fn map_signing_error(error: IssuanceError) -> EnrolmentError {
     match error {
         IssuanceError::Storage(cause) => busy(cause),
         IssuanceError::NoCa(_) | IssuanceError::UnknownCa(_) | IssuanceError::Failed(_) => {
-            declined(500, error)
+            enrolment_error(500, error)
         },
     }
 }

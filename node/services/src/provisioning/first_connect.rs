@@ -32,7 +32,7 @@ use crate::{
 const RETRIES_PER_MINUTE: u64 = 10;
 
 impl ProvisioningService {
-    async fn receive(&self, request: JitRequest<'_>) -> JitOutcome {
+    async fn handle_first_connect(&self, request: JitRequest<'_>) -> JitOutcome {
         let ca = self.issuer.signers.registering_ca(request.chain);
         let (Some(ca), Some(leaf)) = (ca, request.chain.first()) else {
             return JitOutcome::Pending("its CA has just changed".to_owned());
@@ -86,8 +86,8 @@ impl ProvisioningService {
 
         let rules = &ca.first_connect;
         // Leave certificates alone that were registered in another way.
-        let is_ours = rules.registers() && certificate.origin == ORIGIN_FIRST_CONNECT;
-        if let Some(template) = rules.template.as_ref().filter(|_| is_ours) {
+        let is_jit_registered = rules.registers() && certificate.origin == ORIGIN_FIRST_CONNECT;
+        if let Some(template) = rules.template.as_ref().filter(|_| is_jit_registered) {
             return self
                 .provision_from_template(ca, requester, template, certificate, leaf)
                 .await;
@@ -191,7 +191,7 @@ impl ProvisioningService {
         let device = &resolved.thing.name;
         let renewal = self.find_renewal(&certificate, device).await?;
         let result = self
-            .apply(&ca.name, &resolved, certificate, renewal, false)
+            .apply_template(&ca.name, &resolved, certificate, renewal, false)
             .await;
 
         let current = self.issuer.router.certificate(&id).await?;
@@ -324,7 +324,7 @@ impl JitProvisioner for ProvisioningHandle {
         let service = self.0.upgrade();
         Box::pin(async move {
             match service {
-                Some(service) => service.receive(request).await,
+                Some(service) => service.handle_first_connect(request).await,
                 None => JitOutcome::Pending("this node is stopping".to_owned()),
             }
         })

@@ -1,6 +1,6 @@
 //! Template-based provisioning over MQTT: by [`claim`], and just in time at the [`first_connect`].
 //!
-//! Both methods register a pending certificate and end in [`ProvisioningService::apply`]. The core
+//! Both methods register a pending certificate and end in [`ProvisioningService::apply_template`]. The core
 //! crate evaluates templates. Device IDs are assigned by the same code as in provisioning over
 //! HTTPS.
 
@@ -96,7 +96,7 @@ impl ProvisioningService {
 
     /// Provisions a device from an evaluated template and attaches the certificate. `author` names
     /// the template or its CA. `holds_name` is set if only the caller has ever used the device ID.
-    async fn apply(
+    async fn apply_template(
         &self,
         author: &Name,
         resolved: &ResolvedTemplate,
@@ -105,20 +105,24 @@ impl ProvisioningService {
         holds_name: bool,
     ) -> Result<(), ProvisioningError> {
         let thing = &resolved.thing;
-        let inline = &mut certificate.inline_policies;
+        let inline_policies = &mut certificate.inline_policies;
         let mut policies =
-            ensure_template_policies(&self.services, resolved, inline, author.as_str()).await?;
+            ensure_template_policies(&self.services, resolved, inline_policies, author.as_str())
+                .await?;
 
-        let (renewing_device, old) = renewal
+        let (renewing_device, predecessor) = renewal
             .map(|renewal| (renewal.device, renewal.predecessor))
             .unzip();
         let mut is_aws_style = true;
-        if let Some(old) = old.flatten().filter(|old| old.id != certificate.id) {
-            certificate.replaces = Some(old.id);
+        if let Some(predecessor) = predecessor
+            .flatten()
+            .filter(|predecessor| predecessor.id != certificate.id)
+        {
+            certificate.replaces = Some(predecessor.id);
             // As with the other provisioning methods, a renewal does not change permissions.
-            is_aws_style = old.is_aws_style();
-            policies = old.policies;
-            certificate.inline_policies = old.inline_policies;
+            is_aws_style = predecessor.is_aws_style();
+            policies = predecessor.policies;
+            certificate.inline_policies = predecessor.inline_policies;
         }
         if is_aws_style && certificate.status == Status::PendingActivation {
             certificate.client_ids = self.services.certificates.aws_client_ids(false);

@@ -80,17 +80,24 @@ pub async fn register_thing(
 
     // All checks come before the first write, so that a refused request leaves nothing behind.
     principal.require(Area::Certificates, Verb::Write)?;
-    let attached = check(services, principal, resolved, origin.certificate())?;
-    check_assignment(services, permissions, thing, &attributes, &attached).await?;
+    let attached_policies = check(services, principal, resolved, origin.certificate())?;
+    check_assignment(
+        services,
+        permissions,
+        thing,
+        &attributes,
+        &attached_policies,
+    )
+    .await?;
 
-    let inline = origin
+    let inline_policies = origin
         .certificate()
         .map(|record| record.inline_policies.clone());
-    let mut inline = inline.unwrap_or_default();
-    let named_policies = resolve_policies(services, resolved, &mut inline).await?;
+    let mut inline_policies = inline_policies.unwrap_or_default();
+    let named_policies = resolve_policies(services, resolved, &mut inline_policies).await?;
     let is_new = matches!(origin, Origin::Request(_));
     let mut certificate = store_certificate(services, principal, origin).await?;
-    certificate.inline_policies.append(&mut inline);
+    certificate.inline_policies.append(&mut inline_policies);
 
     let is_already_assigned = certificate.device.as_ref() == Some(thing);
     let id = certificate.id;
@@ -173,9 +180,10 @@ fn check(
 async fn resolve_policies(
     services: &Services,
     resolved: &ResolvedTemplate,
-    inline: &mut InlinePolicies,
+    inline_policies: &mut InlinePolicies,
 ) -> Result<Vec<Name>, ServiceError> {
-    let result = ensure_template_policies(services, resolved, inline, "RegisterThing").await;
+    let result =
+        ensure_template_policies(services, resolved, inline_policies, "RegisterThing").await;
     result.map_err(|error| {
         if let catalog::Refused::Rejected(ChangeError::NotFound(_, name)) = error {
             return conflict(format!("The policy {name} does not exist"));

@@ -65,9 +65,9 @@ pub(super) async fn find_prior_enrolment(
     let Some(csr) = own_key_csr(credential, source) else {
         return Ok(PriorEnrolment::default());
     };
-    let key = csr.key_id();
-    let is_recorded = current.is_some_and(|view| enrolled_with(&view.record, &key));
-    if !is_recorded && !issuer.fresh().has_key(device, &key) {
+    let key_id = csr.key_id();
+    let is_recorded = current.is_some_and(|view| enrolled_with(&view.record, &key_id));
+    if !is_recorded && !issuer.fresh().has_key(device, &key_id) {
         return Ok(PriorEnrolment::default());
     }
 

@@ -48,10 +48,10 @@ pub(super) struct Driver {
 /// In-memory state of a rollout between polls.
 #[derive(Default)]
 struct DriverState {
-    bucket: ReleaseLimiter,
+    limiter: ReleaseLimiter,
     canaries: Canaries,
     /// Task that evaluates the gate and applies the resulting transition.
-    check: Option<AbortOnDropHandle<()>>,
+    gate_task: Option<AbortOnDropHandle<()>>,
 }
 
 struct RunState {
@@ -157,12 +157,15 @@ impl Driver {
         let counts = progress.observed.counts;
         let now = self.clock.shared();
         // Any other step cancels the gate check: more devices may have failed meanwhile.
-        let check = state.check.take().filter(|check| !check.is_finished());
+        let gate_task = state
+            .gate_task
+            .take()
+            .filter(|gate_task| !gate_task.is_finished());
 
         match next_step(rollout, &progress.observed, now) {
             Step::Idle | Step::Wait(_) => {},
             Step::Control(control) => {
-                let publishes_event = with_event && control.order == RolloutOperation::Finish;
+                let publishes_event = with_event && control.operation == RolloutOperation::Finish;
                 if apply_transition(&self.catalog, rollout, control).await
                     && let Some(event) =
                         jobs::job_event(rollout, &counts, now).filter(|_| publishes_event)
@@ -180,8 +183,8 @@ impl Driver {
                         apply_transition(&catalog, &rollout, control).await;
                     }
                 };
-                state.check =
-                    check.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(gate_check))));
+                state.gate_task =
+                    gate_task.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(gate_check))));
             },
             Step::Release(count) => {
                 return self
@@ -221,9 +224,9 @@ impl Driver {
         let count = match rollout.definition.rate {
             Some(rate) => {
                 shortfall
-                    + state.bucket.take(
+                    + state.limiter.take(
                         requested_count - shortfall,
-                        rate.at(&counts),
+                        rate.current_per_minute(&counts),
                         self.clock.tick(),
                     )
             },
@@ -261,22 +264,24 @@ async fn apply_transition(
     control: RolloutControl,
 ) -> bool {
     let name = &rollout.name;
-    let order = control.order;
+    let operation = control.operation;
     let reason = control.reason.clone();
     let change = Change {
         kind: Kind::Rollout,
         name: name.clone(),
         verb: Verb::Steer(control),
         conditions: Conditions {
-            matches: Some(RevisionMatch::OneOf(vec![rollout.revision])),
-            differs: None,
+            if_match: Some(RevisionMatch::OneOf(vec![rollout.revision])),
+            if_none_match: None,
         },
-        by: DRIVER_ACTOR.to_owned(),
+        caller: DRIVER_ACTOR.to_owned(),
     };
 
     let result = catalog.change(change).await;
     match &result {
-        Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout state changed"),
+        Ok(_) => {
+            tracing::info!(rollout = %name, order = ?operation, reason, "rollout state changed");
+        },
         Err(error) => {
             tracing::debug!(rollout = %name, %error, "cannot change the rollout state; will retry");
         },

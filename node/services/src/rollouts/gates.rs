@@ -39,8 +39,8 @@ pub(super) async fn check(
         block_reason = match catalog.read(|catalog| catalog.expand_query(&limit.query)) {
             Ok(query) => {
                 let offline =
-                    count(router, &query, vec![Presence::Offline, Presence::Stale]).await?;
-                gate.too_many_offline(offline, count(router, &query, Vec::new()).await?)
+                    count_devices(router, &query, vec![Presence::Offline, Presence::Stale]).await?;
+                gate.too_many_offline(offline, count_devices(router, &query, Vec::new()).await?)
             },
             Err(error) => Some(error.to_string()),
         };
@@ -63,7 +63,11 @@ pub(super) async fn check(
     Some(gate.pause_or_advance(rollout, block_reason.as_deref()))
 }
 
-async fn count(router: &FleetRouter, query: &Query, presences: Vec<Presence>) -> Option<u64> {
+async fn count_devices(
+    router: &FleetRouter,
+    query: &Query,
+    presences: Vec<Presence>,
+) -> Option<u64> {
     let filter = Filter {
         presences,
         ..Filter::default()

@@ -90,8 +90,8 @@ impl Reloader {
         if !is_unchanged {
             self.revision = revision;
             node.fleet
-                .adopt_configurations(|| self.catalog.read(resources));
-            node.fleet.adopt_rollouts(Arc::clone(&rollouts));
+                .reload_configurations(|| self.catalog.read(resources));
+            node.fleet.set_rollouts(Arc::clone(&rollouts));
             self.sender.send_replace(rollouts);
         }
         Ok(if needs_files {
@@ -110,7 +110,7 @@ pub fn check(
     now: Timestamp,
 ) -> Result<(), ChangeError> {
     let selector = catalog.read(|catalog| match decide(catalog, change, 0, now) {
-        Ok(Decision::Put(resource)) => catalog.rollout_of(&change.name, &resource)?.selector,
+        Ok(Decision::Put(resource)) => catalog.parse_rollout(&change.name, &resource)?.selector,
         // Catalog validation reports the error later.
         _ => None,
     });

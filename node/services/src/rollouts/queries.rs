@@ -58,7 +58,7 @@ pub async fn find(
     // Parse before the redaction, which can leave the spec without any target.
     let rollout = services
         .catalog
-        .read(|catalog| catalog.rollout_of(name, &resource));
+        .read(|catalog| catalog.parse_rollout(name, &resource));
     let Some(mut rollout) = rollout else {
         return Ok(None);
     };
@@ -115,7 +115,7 @@ impl ExecutionReader {
         services: &Services,
         mut listing: Listing,
     ) -> Result<ExecutionPage, Refused> {
-        listing.among.clone_from(&self.devices);
+        listing.device_query.clone_from(&self.devices);
         services.fleet.executions()?.list(listing).await
     }
 }

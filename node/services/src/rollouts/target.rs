@@ -29,7 +29,7 @@ impl ExecutionTarget {
     }
 
     /// Returns `None` for a thing outside the scope, as for one that does not exist.
-    pub async fn thing(
+    pub async fn for_thing(
         services: &Arc<Services>,
         scope: &Scope,
         thing: &DeviceId,
@@ -41,7 +41,7 @@ impl ExecutionTarget {
     }
 
     /// Targets a client that need not be a device.
-    pub fn client(services: &Arc<Services>, _scope: FleetScope, id: ClientId) -> Self {
+    pub fn for_client(services: &Arc<Services>, _scope: FleetScope, id: ClientId) -> Self {
         Self::new(services, id)
     }
 

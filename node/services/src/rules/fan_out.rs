@@ -14,14 +14,14 @@ pub(super) struct FanOut {
 
 impl FanOut {
     /// Returns the new count.
-    pub(super) fn increment(&mut self, cause: u64) -> usize {
+    pub(super) fn increment(&mut self, cause_id: u64) -> usize {
         if self.current.len() >= GENERATION_SIZE {
             self.previous = std::mem::take(&mut self.current);
         }
         let count = self
             .current
-            .entry(cause)
-            .or_insert_with(|| self.previous.remove(&cause).unwrap_or(0));
+            .entry(cause_id)
+            .or_insert_with(|| self.previous.remove(&cause_id).unwrap_or(0));
         *count += 1;
         *count
     }

@@ -37,10 +37,13 @@ fn writes_only_to_sinks(rule: &Rule) -> bool {
 impl RuleEngine {
     pub(crate) fn matching(&self, topic: &str) -> Vec<Name> {
         let rules = self.rules.load().matching(topic);
-        rules.iter().map(|active| active.name.clone()).collect()
+        rules
+            .iter()
+            .map(|active_rule| active_rule.name.clone())
+            .collect()
     }
 
-    fn active(&self, name: &Name) -> Option<Arc<ActiveRule>> {
+    fn active_rule(&self, name: &Name) -> Option<Arc<ActiveRule>> {
         self.rules.load().by_name.get(name.as_str()).cloned()
     }
 
@@ -54,7 +57,7 @@ impl RuleEngine {
         for (id, message) in messages {
             consume_budget().await;
             let bytes = u32::try_from(RUN_BYTES + message.payload.len()).unwrap_or(u32::MAX);
-            let permit = Arc::clone(&self.logged_bytes)
+            let permit = Arc::clone(&self.logged_byte_permits)
                 .acquire_many_owned(bytes.min(UNFINISHED_BYTES_MAX))
                 .await;
             let Some(broker) = self.broker.upgrade() else {
@@ -62,7 +65,7 @@ impl RuleEngine {
             };
 
             let mut rules = self.rules.load().matching(&message.topic);
-            rules.retain(|active| is_selected(&active.rule));
+            rules.retain(|active_rule| is_selected(&active_rule.rule));
             let publisher = Publisher::of(&message, Author::Unverified);
             let pending = Run::new(Cow::Borrowed(&message), publisher, rules)
                 .with_record(id)
@@ -97,7 +100,7 @@ impl RuleEngine {
     pub(crate) fn sinks_to_confirm(&self) -> Vec<Name> {
         let rules = self.rules.load();
         let mut sinks = Vec::new();
-        for rule in rules.by_name.values().map(|active| &active.rule) {
+        for rule in rules.by_name.values().map(|active_rule| &active_rule.rule) {
             let reads_changes = rule
                 .filter
                 .as_ref()
@@ -116,9 +119,9 @@ impl RuleEngine {
         error: &str,
         now: Timestamp,
     ) {
-        if let Some(active) = self.rules.load().by_name.get(rule) {
+        if let Some(active_rule) = self.rules.load().by_name.get(rule) {
             let error = format!("the shadow of `{device}` rejected the request: {error}");
-            active
+            active_rule
                 .meter
                 .record_failure(&failure(REPUBLISH, "", error), now);
         }
@@ -133,8 +136,8 @@ impl RuleEngine {
         let error = format!(
             "{messages} messages left the change log before the rule read them: make the rule cheaper, or raise `changes.max_size`"
         );
-        if let Some(active) = name.and_then(|name| self.active(name)) {
-            active
+        if let Some(active_rule) = name.and_then(|name| self.active_rule(name)) {
+            active_rule
                 .meter
                 .record_failures(messages, &failure("ChangeLog", "", error), now);
         }

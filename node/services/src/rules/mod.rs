@@ -92,14 +92,14 @@ pub struct RuleEngine {
     sinks: Weak<Sinks>,
     services: OnceLock<Weak<Services>>,
     publisher: ClientId,
-    reactions: RateLimiter,
-    device_reactions: RateLimiter,
+    topic_limiter: RateLimiter,
+    device_limiter: RateLimiter,
     fan_out: Mutex<FanOut>,
     last_loss: Mutex<Option<RuleLoss>>,
     backlog: Arc<Backlog>,
     /// The shadow requests of logged runs, by target device.
     shadow_writes: Arc<Backlog>,
-    logged_bytes: Arc<Semaphore>,
+    logged_byte_permits: Arc<Semaphore>,
     rule_threads: Arc<Semaphore>,
     /// Separate from `rule_threads`, so that tests delay no messages.
     test_thread: Arc<Semaphore>,
@@ -159,13 +159,13 @@ impl RuleEngine {
             sinks: Arc::downgrade(sinks),
             services: OnceLock::new(),
             publisher: ClientId::parse(PUBLISHER).expect("a valid client ID"),
-            reactions: RateLimiter::new(REACTIONS_PER_MINUTE),
-            device_reactions: RateLimiter::new(DEVICE_REACTIONS_PER_MINUTE),
+            topic_limiter: RateLimiter::new(REACTIONS_PER_MINUTE),
+            device_limiter: RateLimiter::new(DEVICE_REACTIONS_PER_MINUTE),
             fan_out: Mutex::default(),
             last_loss: Mutex::default(),
             backlog: Arc::default(),
             shadow_writes: Arc::default(),
-            logged_bytes: Arc::new(Semaphore::new(logged::UNFINISHED_BYTES_MAX as usize)),
+            logged_byte_permits: Arc::new(Semaphore::new(logged::UNFINISHED_BYTES_MAX as usize)),
             rule_threads: Arc::new(Semaphore::new(threads.clamp(1, RULE_THREADS_MAX))),
             test_thread: Arc::new(Semaphore::new(1)),
             test_queue: Semaphore::new(TESTS_MAX),
@@ -201,7 +201,7 @@ impl RuleEngine {
         oldest == Some(Release::V0_3)
     }
 
-    fn adopt(&self, source: &Resources) {
+    fn reload_rules(&self, source: &Resources) {
         let before = self.rules.load_full();
         if source.changed_since(&before.source).is_empty() {
             return;
@@ -210,23 +210,23 @@ impl RuleEngine {
         let mut next = RuleSet::empty(source.clone());
         for (key, (name, resource)) in (0..).zip(source.after(None)) {
             let existing = before.by_name.get(name.as_str());
-            let active = existing.filter(|existing| existing.revision == resource.revision).cloned().or_else(|| {
+            let active_rule = existing.filter(|existing| existing.revision == resource.revision).cloned().or_else(|| {
                 let rule = Rule::from_spec(&spec_fields(resource)).inspect_err(|error| tracing::error!(rule = %name, error = error.detail, "cannot read a rule"));
                 let meter = existing.map_or_else(|| Arc::new(Meter::new(name)), |existing| Arc::clone(&existing.meter));
                 Some(Arc::new(ActiveRule { name: name.clone(), revision: resource.revision, rule: rule.ok()?, meter }))
             });
-            let Some(active) = active else {
+            let Some(active_rule) = active_rule else {
                 continue;
             };
-            if let Some(filter) = active
+            if let Some(filter) = active_rule
                 .rule
                 .filter
                 .as_ref()
-                .filter(|_| !active.rule.is_disabled)
+                .filter(|_| !active_rule.rule.is_disabled)
             {
-                next.by_topic.insert(filter, key, Arc::clone(&active));
+                next.by_topic.insert(filter, key, Arc::clone(&active_rule));
             }
-            next.by_name.insert(name.to_string(), active);
+            next.by_name.insert(name.to_string(), active_rule);
         }
 
         self.rules.store(Arc::new(next));
@@ -278,8 +278,8 @@ impl Rules for RuleEngine {
             rules.matching(&message.topic)
         };
 
-        let is_taken = !matching.is_empty();
-        let pending = if is_taken {
+        let is_matched = !matching.is_empty();
+        let pending = if is_matched {
             Run::new(
                 Cow::Borrowed(message),
                 Publisher::of(message, author),
@@ -289,8 +289,8 @@ impl Rules for RuleEngine {
         } else {
             Vec::new()
         };
-        (is_taken || is_consumed).then_some(RuleEffects {
-            is_matched: is_taken,
+        (is_matched || is_consumed).then_some(RuleEffects {
+            is_matched,
             is_consumed,
             pending,
         })
@@ -326,22 +326,22 @@ impl Rules for RuleEngine {
 }
 
 /// Applies the current rules before returning, then each change until the handle is dropped.
-pub fn follow(services: &Services, adopted_revision: watch::Sender<u64>) -> TaskHandle {
+pub fn spawn_reload(services: &Services, adopted_revision: watch::Sender<u64>) -> TaskHandle {
     status::describe();
     let catalog = Arc::clone(&services.catalog);
     let engine = Arc::clone(&services.cluster.0.rules);
     let task = Task::new("rule_reload").on(catalog.store.watch());
 
-    let adopt = move || {
+    let reload = move || {
         let revision = catalog.revision();
         let current = catalog.read(Catalog::clone);
         if let Some(topics) = engine.downlink_topics().updated(&current) {
             engine.downlink_topics.store(Arc::new(topics));
         }
-        engine.adopt(&current.snapshot(Kind::Rule));
+        engine.reload_rules(&current.snapshot(Kind::Rule));
         adopted_revision.send_replace(revision);
         Next::Scheduled
     };
-    adopt();
-    task.spawn_fn(adopt)
+    reload();
+    task.spawn_fn(reload)
 }

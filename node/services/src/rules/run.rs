@@ -43,9 +43,9 @@ struct Step<'a> {
     provenance: Provenance,
     trace_id: OnceCell<u128>,
     /// If set, the step runs only the error action, with this payload.
-    error: Option<Bytes>,
+    error_payload: Option<Bytes>,
     /// Gives the results of a logged change the same IDs in every run.
-    record: Option<RecordId>,
+    record_id: Option<RecordId>,
     shadows: Shadows,
     /// The shadow that the first of `rules` waits for.
     missing_shadow: Option<ShadowKey>,
@@ -65,8 +65,8 @@ struct RunState<'a> {
     earlier_rules: usize,
     /// The run began with a message of the cluster that has no known cause.
     is_untraced: bool,
-    republishes: usize,
-    waiting: VecDeque<Step<'static>>,
+    republish_count: usize,
+    queued_steps: VecDeque<Step<'static>>,
     pending: Pending,
 }
 
@@ -99,8 +99,8 @@ impl<'a> Step<'a> {
             rules,
             provenance: Provenance::default(),
             trace_id: OnceCell::new(),
-            error: None,
-            record: None,
+            error_payload: None,
+            record_id: None,
             shadows: Shadows::new(),
             missing_shadow: None,
         }
@@ -114,7 +114,7 @@ impl<'a> Step<'a> {
     }
 
     fn has_failed(&self) -> bool {
-        self.error.is_some()
+        self.error_payload.is_some()
             || self
                 .message
                 .cause
@@ -139,7 +139,7 @@ impl<'a> Step<'a> {
         STEP_BYTES
             + properties
             + self.message.payload.len()
-            + self.error.as_ref().map_or(0, Bytes::len)
+            + self.error_payload.as_ref().map_or(0, Bytes::len)
     }
 }
 
@@ -156,15 +156,15 @@ impl<'a> Run<'a> {
             cause_id: step.message.cause.as_ref().map(|cause| cause.id),
             earlier_rules: step.chain().len(),
             is_untraced: step.message.publisher.is_none() && step.message.cause.is_none(),
-            republishes: 0,
-            waiting: VecDeque::new(),
+            republish_count: 0,
+            queued_steps: VecDeque::new(),
             pending: Vec::new(),
         };
         Self { step, state }
     }
 
     pub(super) fn with_record(mut self, id: RecordId) -> Self {
-        self.step.record = Some(id);
+        self.step.record_id = Some(id);
         self
     }
 
@@ -237,11 +237,11 @@ impl<'a> Run<'a> {
                 let rule = step.rules.pop_front().into_iter().collect();
                 let mut retry = Self::new(step.message.clone(), state.publisher.clone(), rule);
                 retry.step.provenance.clone_from(&step.provenance);
-                retry.step.error.clone_from(&step.error);
-                retry.step.record = step.record;
+                retry.step.error_payload.clone_from(&step.error_payload);
+                retry.step.record_id = step.record_id;
                 retry.state.connection.clone_from(&state.connection);
                 retry.state.earlier_rules = state.earlier_rules;
-                retry.state.republishes = state.republishes;
+                retry.state.republish_count = state.republish_count;
                 let failure = failure("GetThingShadow", key.device.as_str(), error);
                 state.pending.extend(retry.shed(engine, &failure));
             },
@@ -249,15 +249,15 @@ impl<'a> Run<'a> {
     }
 
     fn steps(&self) -> impl Iterator<Item = &Step<'a>> {
-        let waiting: &VecDeque<Step<'a>> = &self.state.waiting;
-        std::iter::once(&self.step).chain(waiting)
+        let queued_steps: &VecDeque<Step<'a>> = &self.state.queued_steps;
+        std::iter::once(&self.step).chain(queued_steps)
     }
 
     /// Fails the remaining rules. Their error actions do not run, because they would add to the overload.
     /// A retry continues with those rules.
     fn shed(mut self, engine: &RuleEngine, failure: &Failure) -> Pending {
-        for active in self.steps().flat_map(|step| &step.rules) {
-            active
+        for active_rule in self.steps().flat_map(|step| &step.rules) {
+            active_rule
                 .meter
                 .record_failure(failure, self.step.message.received_at);
         }
@@ -286,8 +286,8 @@ impl<'a> Run<'a> {
                 cause_id: state.cause_id,
                 earlier_rules: state.earlier_rules,
                 is_untraced: state.is_untraced,
-                republishes: state.republishes,
-                waiting: state.waiting,
+                republish_count: state.republish_count,
+                queued_steps: state.queued_steps,
                 pending: state.pending,
             },
             step: Step {
@@ -295,8 +295,8 @@ impl<'a> Run<'a> {
                 rules: step.rules,
                 provenance: step.provenance,
                 trace_id: step.trace_id,
-                error: step.error,
-                record: step.record,
+                error_payload: step.error_payload,
+                record_id: step.record_id,
                 shadows: step.shadows,
                 missing_shadow: step.missing_shadow,
             },
@@ -316,17 +316,17 @@ impl<'a> Run<'a> {
                 .with_allowance(allowance.saturating_sub(work))
                 .with_provenance(&step.provenance)
                 .with_shadows(&step.shadows);
-            if step.error.is_none() {
-                input = input.only_for(step.rules.iter().map(|active| &active.rule));
+            if step.error_payload.is_none() {
+                input = input.only_for(step.rules.iter().map(|active_rule| &active_rule.rule));
             }
             input.trace_id.clone_from(&step.trace_id);
 
             let mut applied = 0;
-            for active in &step.rules {
+            for active_rule in &step.rules {
                 let firing = Firing {
                     engine,
                     step,
-                    active,
+                    active_rule,
                 };
                 if work + input.work() >= TURN_WORK || !self.state.apply(firing, &input) {
                     break;
@@ -344,7 +344,7 @@ impl<'a> Run<'a> {
                 self.step.missing_shadow = missing_shadow;
                 return false;
             }
-            match self.state.waiting.pop_front() {
+            match self.state.queued_steps.pop_front() {
                 Some(next) => self.step = next,
                 None => return true,
             }

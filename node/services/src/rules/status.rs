@@ -98,7 +98,12 @@ impl NodeRpc for GetRuleStatuses {
             .load()
             .by_name
             .values()
-            .map(|active| (active.name.clone(), active.meter.status.lock().clone()))
+            .map(|active_rule| {
+                (
+                    active_rule.name.clone(),
+                    active_rule.meter.status.lock().clone(),
+                )
+            })
             .collect())
     }
 }

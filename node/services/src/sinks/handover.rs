@@ -17,7 +17,7 @@ pub(crate) async fn run(cluster: &ClusterService, successor: NodeId) -> Result<(
     while let Some((sink, creation_revision, mut backlog)) = sinks.backlog().await? {
         let request = AcceptRecords {
             sink: sink.clone(),
-            created: creation_revision,
+            creation_revision,
             records: std::mem::take(&mut backlog.records),
             are_dead_letters: backlog.are_dead_letters,
         };
@@ -40,7 +40,8 @@ pub(crate) async fn run(cluster: &ClusterService, successor: NodeId) -> Result<(
 pub(crate) struct AcceptRecords {
     pub(crate) sink: Name,
     /// The sink's revision at creation. A later sink with the same name must not get the records.
-    pub(crate) created: u64,
+    #[serde(rename = "created")]
+    pub(crate) creation_revision: u64,
     pub(crate) records: Vec<Bytes>,
     pub(crate) are_dead_letters: bool,
 }
@@ -55,7 +56,7 @@ impl NodeRpc for AcceptRecords {
         let count = self.records.len() as u64;
         let accepted = cluster.0.sinks.accept(
             &self.sink,
-            self.created,
+            self.creation_revision,
             self.records,
             self.are_dead_letters,
         );

@@ -72,7 +72,7 @@ impl SinkRunner {
             broker: Arc::downgrade(broker),
             kv,
             clock: Arc::clone(clock),
-            free_bytes: file_system_probe(data_dir),
+            disk_probe: file_system_probe(data_dir),
             reserve_bytes: settings.reserve_bytes,
             history_bytes: settings.history_bytes,
         };
@@ -189,8 +189,8 @@ pub(super) async fn decrypt(
         .encryption_key()
         .await
         .map_err(|error| error.to_string())?;
-    let opened = secrets::decrypt_secrets(catalog, Kind::Sink, name, resource);
-    let opened = opened.map_err(|unopened| unopened.to_string())?;
+    let decrypted = secrets::decrypt_secrets(catalog, Kind::Sink, name, resource);
+    let decrypted = decrypted.map_err(|error| error.to_string())?;
 
     // Derive the name from the key, which is unique per cluster. A standalone node has no
     // cluster ID.
@@ -199,8 +199,8 @@ pub(super) async fn decrypt(
     let mut cluster = hex::encode(name);
     cluster.truncate(12);
     Ok(DecryptedSink {
-        sink: Sink::from_resource(&opened).map_err(|fault| fault.detail)?,
-        cluster,
+        sink: Sink::from_resource(&decrypted).map_err(|invalid_field| invalid_field.detail)?,
+        cluster_name: cluster,
     })
 }
 
@@ -212,7 +212,7 @@ struct SinkHost {
     broker: Weak<Broker>,
     kv: WeakKvStore,
     clock: Arc<dyn Clock>,
-    free_bytes: Probe,
+    disk_probe: Probe,
     reserve_bytes: u64,
     /// Free space below which history rejects reports.
     history_bytes: u64,
@@ -229,7 +229,7 @@ impl Host for SinkHost {
 
     fn disk_headroom(&self) -> DiskHeadroom {
         DiskHeadroom::from_free_bytes(
-            (self.free_bytes)().ok(),
+            (self.disk_probe)().ok(),
             self.reserve_bytes,
             self.history_bytes,
         )
@@ -272,7 +272,7 @@ impl Host for SinkHost {
                 return Ok(false);
             };
             let stored = store
-                .swap(key, expected, value.clone(), KvStore::FOREVER)
+                .compare_and_swap(key, expected, value.clone(), KvStore::FOREVER)
                 .await;
             Ok(stored.map_err(|error| error.to_string())? == Some(value))
         })

@@ -20,7 +20,7 @@ use super::{
     wire::{CloudResponse, SiteRequest, unexpected_response},
 };
 use crate::{
-    catalog::{Refused, refused},
+    catalog::{Refused, map_catalog_error},
     certificates::{LINK_CA_PREFIX, RETIRED_CA_PREFIX},
 };
 
@@ -33,7 +33,7 @@ fn change(name: &str, verb: Verb) -> Result<Change, LinkError> {
         name: Name::parse(name).map_err(|error| LinkError::Conflict(error.to_string()))?,
         verb,
         conditions: Conditions::default(),
-        by: SITE_LINK_ACTOR.to_owned(),
+        caller: SITE_LINK_ACTOR.to_owned(),
     })
 }
 
@@ -63,7 +63,7 @@ impl SiteService {
             .catalog
             .change(change)
             .await
-            .map_err(refused)?;
+            .map_err(map_catalog_error)?;
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl SiteService {
 
     /// In the cloud: trusts a certificate's key as the site's CA, and returns the certificate for
     /// that key.
-    pub(super) async fn certify(
+    pub(super) async fn sign_site_ca(
         &self,
         site: &str,
         submitted_ca: &str,
@@ -120,7 +120,7 @@ impl SiteService {
 
         let mut existing = self.site_ca(site);
         if let Some(replaced) = existing.take_if(|existing| !csr.is_for_key_of(existing)) {
-            self.retire(site, &replaced).await?;
+            self.retire_ca(site, &replaced).await?;
         }
 
         let expiry = |certificate: &CertificateDer<'_>| {
@@ -146,8 +146,12 @@ impl SiteService {
     }
 
     /// In the cloud: keeps trusting the CA of a site's previous machine, whose certificates the devices still have.
-    async fn retire(&self, site: &str, certificate: &CertificateDer<'_>) -> Result<(), LinkError> {
-        for (name, expires_at) in self.retired(site) {
+    async fn retire_ca(
+        &self,
+        site: &str,
+        certificate: &CertificateDer<'_>,
+    ) -> Result<(), LinkError> {
+        for (name, expires_at) in self.retired_cas(site) {
             if expires_at.is_some_and(|expires_at| expires_at < self.signers.now()) {
                 self.delete_ca(&name).await?;
             }
@@ -163,7 +167,7 @@ impl SiteService {
     }
 
     /// The names of a site's retired CAs, and when they expire.
-    fn retired(&self, site: &str) -> Vec<(String, Option<Timestamp>)> {
+    fn retired_cas(&self, site: &str) -> Vec<(String, Option<Timestamp>)> {
         let cas = self.signers.catalog_cas();
         let retired = cas.iter().filter(|ca| {
             ca.name.as_str().starts_with(RETIRED_CA_PREFIX)
@@ -183,7 +187,7 @@ impl SiteService {
 
     /// In the cloud: deletes the site's current and retired CAs, which invalidates their certificates.
     pub(super) async fn delete_site_cas(&self, site: &str) -> Result<(), LinkError> {
-        for (name, _) in self.retired(site) {
+        for (name, _) in self.retired_cas(site) {
             self.delete_ca(&name).await?;
         }
         self.delete_ca(&format!("{LINK_CA_PREFIX}{site}")).await

@@ -39,7 +39,7 @@ impl SiteService {
         let secret_digest = digest(secret);
         let linked_site = LinkedSite {
             site: site.to_owned(),
-            end: SyncSide::Cloud,
+            side: SyncSide::Cloud,
         };
         let link = self.site_store()?.link(site).await?;
         let is_authenticated = link.is_some_and(|link| link.verify_secret(&secret_digest));
@@ -69,14 +69,14 @@ impl SiteService {
     ) -> Result<CloudResponse, LinkError> {
         let site = linked_site.site.as_str();
         Ok(match request {
-            SiteRequest::Join(secret) => self.admit(site, secret_digest, secret).await?,
+            SiteRequest::Join(secret) => self.handle_join(site, secret_digest, secret).await?,
             SiteRequest::Sync(batch) => CloudResponse::Synced(Box::new(
                 Box::pin(self.handle_batch(linked_site, secret_digest, *batch)).await?,
             )),
             SiteRequest::Manifest => self.manifest(site).await?,
-            SiteRequest::Fetch(keys) => self.fetch(site, &keys).await?,
+            SiteRequest::Fetch(keys) => self.fetch_specs(site, &keys).await?,
             SiteRequest::Certify(certificate) => {
-                CloudResponse::Certified(self.certify(site, &certificate).await?)
+                CloudResponse::Certified(self.sign_site_ca(site, &certificate).await?)
             },
             SiteRequest::Deletions(report) => {
                 Box::pin(self.exchange_deletions(site, &report)).await?
@@ -104,7 +104,7 @@ impl SiteService {
         })
     }
 
-    async fn admit(
+    async fn handle_join(
         &self,
         site: &str,
         token: &Digest,
@@ -118,7 +118,7 @@ impl SiteService {
             Box::pin(self.erasures.add_site(site)).await?;
         }
 
-        let update = store.change(site, |link| {
+        let update = store.update_link(site, |link| {
             let link = link.as_mut()?;
             link.accept_join(token, secret, now)
                 .then_some(link.generation)
@@ -151,43 +151,47 @@ impl SiteService {
             .zip(&verdicts)
             .all(|(is_record, entry)| !is_record || *entry == Verdict::Settled);
         let event_count: usize = batch.events.values().map(Vec::len).sum();
-        let has_events = has_records && self.store_events(site, batch.events).await;
+        let events_stored = has_records && self.store_events(site, batch.events).await;
         let received =
-            count_settled(verdicts.iter().copied()) + if has_events { event_count } else { 0 };
+            count_settled(verdicts.iter().copied()) + if events_stored { event_count } else { 0 };
 
-        let restores = self.rollback_marker(store.links(Some(site)).await?.1);
+        let rollback_marker = self.rollback_marker(store.links(Some(site)).await?.1);
         let now = self.now();
-        let update = store.change(site, |link| {
+        let update = store.update_link(site, |link| {
             let link = link
                 .as_mut()
                 .filter(|link| link.verify_secret(secret_digest))?;
-            link.record_batch(&batch.greeting, restores, now);
+            link.record_batch(&batch.header, rollback_marker, now);
             (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
-            Some((link.number, link.generation, link.filled != link.generation))
+            Some((
+                link.sequence,
+                link.generation,
+                link.queued_generation != link.generation,
+            ))
         });
         let (number, generation, is_preparing) = update.await?.ok_or(UNKNOWN_SITE)?;
         metrics::count_changes(site, sent, received);
 
-        let outgoing = if batch.wanted == 0 {
+        let outgoing = if batch.max_response_bytes == 0 {
             Outgoing {
-                waiting: store.backlog(site, COUNTED_MAX).await?.count,
+                backlog: store.backlog(site, COUNTED_MAX).await?.count,
                 ..Outgoing::default()
             }
         } else {
-            self.collect_outgoing(linked_site, batch.wanted.min(BATCH_BYTES))
+            self.collect_outgoing(linked_site, batch.max_response_bytes.min(BATCH_BYTES))
                 .await?
         };
         Ok(SyncResponse {
-            number,
+            sequence: number,
             generation,
             now,
             verdicts,
-            has_events,
-            is_preparing: is_preparing || (outgoing.has_reviewed && outgoing.waiting > 0),
+            events_stored,
+            is_preparing: is_preparing || (outgoing.has_reviewed && outgoing.backlog > 0),
             changes: outgoing.changes,
-            waiting: outgoing.waiting,
+            backlog: outgoing.backlog,
             edition: self.edition(),
-            authority: self.site_ca(site).as_ref().map(certificate_id),
+            site_ca_id: self.site_ca(site).as_ref().map(certificate_id),
         })
     }
 
@@ -198,7 +202,7 @@ impl SiteService {
         with_commands: bool,
     ) -> Result<bool, LinkError> {
         let _permit = self
-            .long_polls
+            .long_poll_permits
             .try_acquire()
             .map_err(|_full| Refused::Overloaded)?;
         let store = self.site_store()?;

@@ -102,7 +102,7 @@ impl SiteService {
         let executions = &self.certificates.router.executions()?;
         let writes = reports.into_iter().map(|report| async move {
             let device = report.key.device.clone();
-            executions.report_of_site(&device, site, report).await
+            executions.submit_site_report(&device, site, report).await
         });
         try_join_all(writes).await?;
         Ok(CloudResponse::Reported)
@@ -130,7 +130,7 @@ impl SiteService {
                 Err(_) if after.is_none() => return Ok(CommandProgress::Unknown),
                 Err(error) => return Err(error),
             };
-            let Some(last) = page.last() else {
+            let Some(last_command) = page.last() else {
                 if previous == CommandProgress::Unknown {
                     Box::pin(cancel_unlisted(&executions, &listed_keys)).await?;
                 }
@@ -141,7 +141,7 @@ impl SiteService {
                 });
             };
 
-            after = Some(last.key.device.clone());
+            after = Some(last_command.key.device.clone());
             listed_keys.extend(page.iter().map(SiteCommand::local_key));
             let by_device = page.chunk_by(|command, next| command.key.device == next.key.device);
             let device_tasks =
@@ -165,14 +165,14 @@ impl SiteService {
         let mut reports = Vec::new();
         for command in commands {
             let device = &command.key.device;
-            if let Some(report) = superseded(executions, command, requested_at).await? {
+            if let Some(report) = superseded_report(executions, command, requested_at).await? {
                 reports.push(report);
                 continue;
             }
 
             let mut outcome = request_execution(executions, device, command.request()).await?;
-            if let Ok(local) = &outcome
-                && let Some(cancel) = command.cancellation(local)
+            if let Ok(execution) = &outcome
+                && let Some(cancel) = command.cancellation(execution)
                 && let Ok(canceled) = request_execution(executions, device, cancel).await?
             {
                 outcome = Ok(canceled);
@@ -183,41 +183,44 @@ impl SiteService {
     }
 }
 
-async fn cancel_unlisted(executions: &Executions, listed: &BTreeSet<Key>) -> Result<(), Refused> {
-    let pending = Listing {
-        of: ExecutionScope::Commands,
+async fn cancel_unlisted(
+    executions: &Executions,
+    listed_keys: &BTreeSet<Key>,
+) -> Result<(), Refused> {
+    let listing = Listing {
+        scope: ExecutionScope::Commands,
         statuses: vec![Status::Queued, Status::Sent],
         command: None,
-        among: None,
+        device_query: None,
         after: None,
         limit: usize::MAX,
     };
-    for local in list_all(executions, pending).await? {
-        if let Some(cancel) = SiteCommand::cancel_unlisted(&local, listed) {
+    for execution in list_all(executions, listing).await? {
+        if let Some(cancel) = SiteCommand::cancel_unlisted(&execution, listed_keys) {
             // A rejection means that the device has got the command meanwhile.
-            drop(request_execution(executions, &local.key.device, cancel).await?);
+            drop(request_execution(executions, &execution.key.device, cancel).await?);
         }
     }
     Ok(())
 }
 
-async fn superseded(
+async fn superseded_report(
     executions: &Executions,
     command: &SiteCommand,
     requested_at: Timestamp,
 ) -> Result<Option<SiteReport>, Refused> {
-    let Some(name) = command.new_state() else {
+    let Some(name) = command.desired_state_command() else {
         return Ok(None);
     };
     let listing = Listing {
-        of: ExecutionScope::CommandsOf(command.key.device.clone()),
+        scope: ExecutionScope::CommandsOf(command.key.device.clone()),
         statuses: Vec::new(),
         command: Some(name.clone()),
-        among: None,
+        device_query: None,
         after: None,
         limit: usize::MAX,
     };
-    Ok(command.superseded(&list_all(executions, listing).await?, requested_at))
+    Ok(command.superseded_report(&list_all(executions, listing).await?, requested_at))
 }
 
 pub(super) async fn list_all(

@@ -39,7 +39,8 @@ fn parse_deletions(stored: Option<&str>) -> Result<Vec<Deletion>, LinkError> {
 pub(super) struct Deletion {
     /// New for each order, so that the confirmation of an earlier one does not count for it.
     pub(super) number: u64,
-    pub(super) events: Filter,
+    #[serde(rename = "events")]
+    pub(super) event_filter: Filter,
     /// Also removes the person's enrollments, except those written after this time.
     pub(super) enrolled_until: Option<Timestamp>,
 }
@@ -48,64 +49,70 @@ pub(super) struct Deletion {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DeletionReport {
     /// The numbers of the cloud's orders that the site carried out.
-    pub(super) done: Vec<u64>,
+    #[serde(rename = "done")]
+    pub(super) completed: Vec<u64>,
     /// The site's own orders.
-    pub(super) ordered: Vec<Deletion>,
+    #[serde(rename = "ordered")]
+    pub(super) requested: Vec<Deletion>,
 }
 
 impl Deletion {
     /// Returns `true` if this order includes everything that `other` deletes.
     fn covers(&self, other: &Self) -> bool {
-        self.events == other.events && self.enrolled_until >= other.enrolled_until
+        self.event_filter == other.event_filter && self.enrolled_until >= other.enrolled_until
     }
 
     /// A device scope finds the same devices on both sides only after they have exchanged their records.
     const fn is_scoped(&self) -> bool {
-        self.events.devices.is_some()
+        self.event_filter.devices.is_some()
     }
 }
 
 impl SiteService {
     /// Orders a deletion on the other side of each link in the caller's scope, unless it is a dry run.
-    pub(super) async fn order_deletion(
+    pub(super) async fn request_deletion(
         &self,
         request: &PersonDeletion,
         is_dry_run: bool,
     ) -> Result<PendingDeletion, LinkError> {
         let (links, _) = self.site_store()?.links(None).await?;
-        let scope = request.events.devices.clone();
+        let scope = request.event_filter.devices.clone();
         let scope = scope.map_or(AccessScope::Everything, AccessScope::Devices);
 
         let mut pending = PendingDeletion::default();
         let now = self.now();
         for (site, link) in links {
             let is_cloud = link.side() == SyncSide::Cloud;
-            let with_enrollments = is_cloud && request.enrollments.covers_site(Verb::Write, &site);
+            let with_enrollments =
+                is_cloud && request.enrollment_scope.covers_site(Verb::Write, &site);
             let is_in_scope = !is_cloud || with_enrollments || scope.covers_site(Verb::Read, &site);
             if !link.is_joined() || !is_in_scope {
                 continue;
             }
 
-            let list = self.edit_deletions(&site, |list| {
+            let deletions = self.edit_deletions(&site, |deletions| {
                 if !is_dry_run {
-                    let next = list.iter().map(|entry| entry.number + 1).max();
+                    let next_number = deletions.iter().map(|entry| entry.number + 1).max();
                     let deletion = Deletion {
-                        number: next.unwrap_or_default().max(now.millis()),
-                        events: request.events.clone(),
+                        number: next_number.unwrap_or_default().max(now.millis()),
+                        event_filter: request.event_filter.clone(),
                         enrolled_until: with_enrollments.then_some(now),
                     };
-                    list.retain(|other| !deletion.covers(other));
-                    list.push(deletion);
+                    deletions.retain(|other| !deletion.covers(other));
+                    deletions.push(deletion);
                 }
             });
-            let list = list.await?;
+            let deletions = deletions.await?;
 
-            let person = &request.events.person;
-            if list.iter().any(|entry| entry.events.person == *person) {
+            let person = &request.event_filter.person;
+            if deletions
+                .iter()
+                .any(|entry| entry.event_filter.person == *person)
+            {
                 if is_cloud {
                     pending.sites.push(site);
                 } else {
-                    pending.cloud = true;
+                    pending.awaits_cloud = true;
                 }
             }
         }
@@ -121,28 +128,28 @@ impl SiteService {
         let site_query = Query::parse(&format!("site:\"{site}\""));
         let site_query = site_query.map_err(|error| LinkError::Conflict(error.to_string()))?;
 
-        for deletion in report.ordered.iter().take(BATCH_MAX) {
+        for deletion in report.requested.iter().take(BATCH_MAX) {
             // A site can delete only the events of its own devices.
-            let scope = deletion.events.devices.as_ref();
-            let events = Filter {
+            let scope = deletion.event_filter.devices.as_ref();
+            let event_filter = Filter {
                 devices: Some(
                     scope.map_or_else(|| site_query.clone(), |scope| site_query.and(scope)),
                 ),
-                ..deletion.events.clone()
+                ..deletion.event_filter.clone()
             };
-            self.delete_events_of_person(events).await?;
+            self.delete_events_of_person(event_filter).await?;
         }
 
         for deletion in self.edit_deletions(site, |_| {}).await? {
-            if report.done.contains(&deletion.number) {
+            if report.completed.contains(&deletion.number) {
                 // The site may have sent more events before it carried out the order.
-                self.delete_events_of_person(deletion.events).await?;
+                self.delete_events_of_person(deletion.event_filter).await?;
             }
         }
 
-        let mut next = self.remove_deletions(site, &report.done).await?;
-        next.truncate(BATCH_MAX);
-        Ok(CloudResponse::Deletions(next))
+        let mut remaining = self.remove_deletions(site, &report.completed).await?;
+        remaining.truncate(BATCH_MAX);
+        Ok(CloudResponse::Deletions(remaining))
     }
 
     /// Drops the orders of a removed link, because they can never be confirmed.
@@ -167,7 +174,7 @@ impl SiteService {
             .iter()
             .filter(|deletion| !deletion.is_scoped())
         {
-            self.delete_events_of_person(deletion.events.clone())
+            self.delete_events_of_person(deletion.event_filter.clone())
                 .await?;
         }
         Ok(has_more || !cloud_deletions.is_empty())
@@ -189,7 +196,7 @@ impl SiteService {
 
             for deletion in cloud_deletions {
                 self.remove_enrollments(dialer.site(), &deletion).await?;
-                self.delete_events_of_person(deletion.events).await?;
+                self.delete_events_of_person(deletion.event_filter).await?;
                 completed.push(deletion.number);
             }
             if completed.is_empty() && !has_more {
@@ -209,8 +216,8 @@ impl SiteService {
         requested.truncate(BATCH_MAX);
         let sent: Vec<_> = requested.iter().map(|deletion| deletion.number).collect();
         let request = SiteRequest::Deletions(DeletionReport {
-            done: completed,
-            ordered: requested,
+            completed,
+            requested,
         });
         // A cloud of release 0.2 rejects this call. After any failure, the deletions stay pending.
         let Ok(CloudResponse::Deletions(cloud_deletions)) = dialer.call(&request).await else {
@@ -235,7 +242,7 @@ impl SiteService {
     /// Removes the entries that the cloud did not know yet when it ordered the deletion.
     async fn remove_enrollments(&self, site: &str, deletion: &Deletion) -> Result<(), Refused> {
         let (Some(person), Some(enrolled_until)) =
-            (&deletion.events.person, deletion.enrolled_until)
+            (&deletion.event_filter.person, deletion.enrolled_until)
         else {
             return Ok(());
         };
@@ -294,7 +301,7 @@ impl SiteService {
             let text = serde_json::to_string(&list)
                 .map_err(|error| LinkError::Conflict(error.to_string()))?;
             stored = store
-                .swap(&key, stored, text.clone(), KvStore::FOREVER)
+                .compare_and_swap(&key, stored, text.clone(), KvStore::FOREVER)
                 .await?;
             if stored == Some(text) {
                 return Ok(list);

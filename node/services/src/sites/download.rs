@@ -43,7 +43,7 @@ struct Download {
 
 impl Downloader {
     /// Succeeds if the site has the file. Otherwise starts its download, unless one is running.
-    pub(super) async fn require(
+    pub(super) async fn ensure_downloaded(
         &mut self,
         cluster: &ClusterService,
         dialer: &Arc<Dialer>,
@@ -70,7 +70,7 @@ impl Downloader {
             .0
             .as_ref()
             .is_some_and(|download| download.digest == digest);
-        if !is_running && cluster.0.artifacts.has(artifact).await {
+        if !is_running && cluster.0.artifacts.has_intact_file(artifact).await {
             return Ok(());
         }
 
@@ -152,12 +152,12 @@ impl Reader {
         let mut failures = 0_u32;
         while self.offset < self.file.size {
             let length = self.chunk_bytes.min(self.file.size - self.offset);
-            let part = ReadArtifact {
+            let request = ReadArtifact {
                 digest: self.file.digest,
                 offset: self.offset,
                 length,
             };
-            let error = match self.dialer.call(&SiteRequest::File(part)).await {
+            let error = match self.dialer.call(&SiteRequest::File(request)).await {
                 Ok(CloudResponse::File(chunk)) if !chunk.is_empty() => {
                     self.offset += chunk.len() as u64;
                     self.chunk_bytes =

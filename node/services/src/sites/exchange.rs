@@ -55,7 +55,7 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
         sites,
         linked_site: LinkedSite {
             site,
-            end: SyncSide::Site,
+            side: SyncSide::Site,
         },
         role: Role::Site(cloud.clone()),
         receipts: Vec::new(),
@@ -63,8 +63,8 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
         failures: 0,
         last_catalog_sync: None,
         started_at: Timestamp::default(),
-        commands: CommandProgress::Unknown,
-        jobs: CommandProgress::Unknown,
+        command_progress: CommandProgress::Unknown,
+        job_progress: CommandProgress::Unknown,
         downloader: Downloader::default(),
         job_ledger: JobLedger::default(),
         follow_up_delay: BACKOFF.first,
@@ -72,10 +72,10 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
 
     let mut dialer = None;
     loop {
-        let requested = exchange_loop
-            .link()
+        let request_number = exchange_loop
+            .load_link()
             .await
-            .map_or(0, |(link, _)| link.requested);
+            .map_or(0, |(link, _)| link.requested_exchanges);
         let outcome = match dialer
             .take()
             .map_or_else(|| exchange_loop.dialer(&cloud).map(Arc::new), Ok)
@@ -84,7 +84,7 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
             Err(error) => Err(error),
         };
         exchange_loop
-            .record_outcome(outcome.err().map(|error| error.to_string()), requested)
+            .record_outcome(outcome.err().map(|error| error.to_string()), request_number)
             .await;
 
         let waiting_since = Instant::now();
@@ -93,7 +93,9 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
             () = Box::pin(exchange_loop.wait_for_cloud_changes(dialer.as_deref())) => {},
         }
         // An earlier exchange has another cause, such as a device that has connected and will now answer.
-        exchange_loop.follow_up_delay = if exchange_loop.commands.max(exchange_loop.jobs)
+        exchange_loop.follow_up_delay = if exchange_loop
+            .command_progress
+            .max(exchange_loop.job_progress)
             == CommandProgress::Waiting
             && waiting_since.elapsed() >= exchange_loop.follow_up_delay
         {
@@ -118,8 +120,8 @@ struct ExchangeLoop {
     last_catalog_sync: Option<(u64, u64, Instant)>,
     /// Start time of the last exchange.
     started_at: Timestamp,
-    commands: CommandProgress,
-    jobs: CommandProgress,
+    command_progress: CommandProgress,
+    job_progress: CommandProgress,
     downloader: Downloader,
     job_ledger: JobLedger,
     /// The pause after which a live site looks for results of open commands.
@@ -157,7 +159,7 @@ impl ExchangeLoop {
     }
 
     /// Returns the link, and a marker that changes when this cluster is restored or repaired.
-    async fn link(&self) -> Result<(Link, u64), LinkError> {
+    async fn load_link(&self) -> Result<(Link, u64), LinkError> {
         let site = &self.linked_site.site;
         let (mut links, restores) = self.sites.site_store()?.links(Some(site)).await?;
         let link = links
@@ -171,7 +173,7 @@ impl ExchangeLoop {
 
     async fn change(&self, change: impl Fn(&mut Link)) -> Result<(), LinkError> {
         let store = self.sites.site_store()?;
-        let update = store.change(&self.linked_site.site, |link| {
+        let update = store.update_link(&self.linked_site.site, |link| {
             let own_link = link.iter_mut().filter(|link| link.role == self.role);
             own_link.for_each(&change);
         });
@@ -179,14 +181,14 @@ impl ExchangeLoop {
     }
 
     async fn exchange(&mut self, dialer: &Arc<Dialer>) -> Result<(), LinkError> {
-        self.jobs = CommandProgress::Unknown;
+        self.job_progress = CommandProgress::Unknown;
         self.started_at = self.sites.now();
         // First, so that deleted events are not sent.
         let has_deletions = Box::pin(self.sites.begin_deletions(dialer)).await?;
 
         // Before the changes, so that a long sync delays no command. A failure here must not stop the sync.
-        let first_run = Box::pin(self.sites.run_commands(dialer, self.commands)).await;
-        self.commands = *first_run.as_ref().unwrap_or(&CommandProgress::Unknown);
+        let first_run = Box::pin(self.sites.run_commands(dialer, self.command_progress)).await;
+        self.command_progress = *first_run.as_ref().unwrap_or(&CommandProgress::Unknown);
 
         let sync_started_at = Instant::now();
         let mut sync_result = Box::pin(self.sync(dialer, has_deletions)).await;
@@ -195,8 +197,8 @@ impl ExchangeLoop {
         }
 
         // After the changes, so that the cloud knows each device's version. A stalled sync must not delay an abort.
-        if sync_result.is_ok() || self.commands != CommandProgress::Unknown {
-            self.jobs = Box::pin(self.sites.run_jobs(
+        if sync_result.is_ok() || self.command_progress != CommandProgress::Unknown {
+            self.job_progress = Box::pin(self.sites.run_jobs(
                 dialer,
                 &mut self.downloader,
                 &mut self.job_ledger,
@@ -206,10 +208,11 @@ impl ExchangeLoop {
         sync_result?;
 
         // Devices may have answered meanwhile.
-        if first_run.is_err() || self.commands == CommandProgress::Moving {
-            let second_run = Box::pin(self.sites.run_commands(dialer, self.commands)).await?;
+        if first_run.is_err() || self.command_progress == CommandProgress::Moving {
+            let second_run =
+                Box::pin(self.sites.run_commands(dialer, self.command_progress)).await?;
             if first_run.is_err() || !second_run.are_open() {
-                self.commands = second_run;
+                self.command_progress = second_run;
             }
         }
         Ok(())
@@ -220,7 +223,7 @@ impl ExchangeLoop {
         let mut stalled_rounds = 0;
         loop {
             let is_last = caught_up_rounds + 1 >= CAUGHT_UP_ROUNDS;
-            let round = Box::pin(self.round(dialer, is_last)).await?;
+            let round = Box::pin(self.run_round(dialer, is_last)).await?;
             stalled_rounds = if round.has_progressed {
                 0
             } else {
@@ -250,15 +253,19 @@ impl ExchangeLoop {
 
     /// Runs one round of an exchange. The last round requests no changes, so that none are left
     /// unacknowledged.
-    async fn round(&mut self, dialer: &Dialer, is_last: bool) -> Result<RoundOutcome, LinkError> {
+    async fn run_round(
+        &mut self,
+        dialer: &Dialer,
+        is_last: bool,
+    ) -> Result<RoundOutcome, LinkError> {
         let sites = Arc::clone(&self.sites);
         let store = self.sites.site_store()?;
-        let (link, restores) = self.link().await?;
+        let (link, rollback_marker) = self.load_link().await?;
         self.queue_full_sync(&link).await?;
 
         // Read events first, so that each event's device record is in this batch or an earlier one.
         let unsent = sites
-            .unsent_events(&link.events, self.batch_bytes / 2)
+            .unsent_events(&link.event_cursors, self.batch_bytes / 2)
             .await?;
         let bytes = self
             .batch_bytes
@@ -270,13 +277,13 @@ impl ExchangeLoop {
             .iter()
             .any(|change| change.weight() > bytes as usize);
         let has_events = unsent.count > 0;
-        let mut unsent = if outgoing.waiting > 0 || is_oversized {
+        let mut unsent = if outgoing.backlog > 0 || is_oversized {
             UnsentEvents::default()
         } else {
             unsent
         };
         let has_more_events = has_events
-            && (unsent.count == 0 || sites.oldest_event(&unsent.cursors).await?.is_some());
+            && (unsent.count == 0 || sites.oldest_event_time(&unsent.cursors).await?.is_some());
         if changes
             .iter()
             .any(|change| change.weight() > BATCH_BYTES as usize)
@@ -286,18 +293,18 @@ impl ExchangeLoop {
         }
 
         let batch = SyncRequest {
-            greeting: BatchHeader {
-                number: link.number,
-                restores,
-                pace: link.pace,
+            header: BatchHeader {
+                sequence: link.sequence,
+                restore_marker: rollback_marker,
+                schedule: link.schedule,
                 now: sites.now(),
-                waiting: outgoing.waiting,
+                pending_changes: outgoing.backlog,
                 last_error: link.last_error.clone(),
             },
             receipts: self.receipts.clone(),
             changes,
             events: std::mem::take(&mut unsent.events),
-            wanted: if is_last { 0 } else { self.batch_bytes },
+            max_response_bytes: if is_last { 0 } else { self.batch_bytes },
         };
         let CloudResponse::Synced(mut response) =
             dialer.call(&SiteRequest::Sync(Box::new(batch))).await?
@@ -305,7 +312,7 @@ impl ExchangeLoop {
             return Err(unexpected_response());
         };
 
-        let events = Some(unsent).filter(|unsent| unsent.count > 0 && response.has_events);
+        let events = Some(unsent).filter(|unsent| unsent.count > 0 && response.events_stored);
         let received =
             Box::pin(self.apply_response(dialer, &mut response, events.as_ref())).await?;
         let offered = tickets.len();
@@ -317,20 +324,20 @@ impl ExchangeLoop {
             )
             .await?;
 
-        let is_new = response.is_preparing || response.generation != link.generation;
+        let is_full_sync = response.is_preparing || response.generation != link.generation;
         let has_unsettled =
-            sent < offered || received < self.receipts.len() || !response.has_events;
+            sent < offered || received < self.receipts.len() || !response.events_stored;
         Ok(RoundOutcome {
             has_changes: offered + self.receipts.len() > 0,
             has_progressed: sent + received > 0
                 || events.is_some()
                 || outgoing.has_reviewed
-                || is_new,
-            has_more: is_new
+                || is_full_sync,
+            has_more: is_full_sync
                 || has_unsettled
                 || has_more_events
-                || outgoing.waiting > 0
-                || (!is_last && response.waiting > 0),
+                || outgoing.backlog > 0
+                || (!is_last && response.backlog > 0),
         })
     }
 
@@ -338,7 +345,7 @@ impl ExchangeLoop {
     async fn queue_full_sync(&self, link: &Link) -> Result<(), LinkError> {
         let store = self.sites.site_store()?;
         let generation = link.generation;
-        if link.filled == generation {
+        if link.queued_generation == generation {
             return Ok(());
         }
 
@@ -352,7 +359,8 @@ impl ExchangeLoop {
         {
             sleep(POLL_INTERVAL).await;
         }
-        self.change(|link| link.filled = generation).await
+        self.change(|link| link.queued_generation = generation)
+            .await
     }
 
     /// Applies a response and records the progress. Returns the number of settled changes.
@@ -366,7 +374,7 @@ impl ExchangeLoop {
         let now = self.sites.now();
         // Sync the catalog first, because it defines the groups and types of these devices.
         let mut last_error = self.mirror(dialer, response.edition).await?;
-        if let Err(error) = Box::pin(sites.ensure_site_ca(dialer, response.authority)).await {
+        if let Err(error) = Box::pin(sites.ensure_site_ca(dialer, response.site_ca_id)).await {
             last_error = Some(format!(
                 "the cloud has not signed the CA of the site: {error}"
             ));
@@ -393,14 +401,14 @@ impl ExchangeLoop {
             + events.map_or(0, |events| events.count);
         self.change(|link| {
             if link.generation != response.generation {
-                link.events.clear();
+                link.event_cursors.clear();
             } else if let Some(events) = events {
-                link.events.clone_from(&events.cursors);
+                link.event_cursors.clone_from(&events.cursors);
             }
-            link.number = response.number;
+            link.sequence = response.sequence;
             link.generation = response.generation;
             (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
-            link.record_peer_status(response.waiting, response.now, now);
+            link.record_peer_status(response.backlog, response.now, now);
             if let Some(message) = last_error.clone() {
                 link.last_error = Some(LastError { at: now, message });
             }
@@ -420,17 +428,21 @@ impl ExchangeLoop {
     /// Deleting a device deletes its events, so deletions wait for them. They do not wait for newer
     /// events, which a busy site always has.
     async fn has_old_events(&self, sent_events: Option<&UnsentEvents>) -> Result<bool, LinkError> {
-        let (link, _) = self.link().await?;
-        let cursors = sent_events.map_or(&link.events, |sent_events| &sent_events.cursors);
-        let oldest = self.sites.oldest_event(cursors).await?;
+        let (link, _) = self.load_link().await?;
+        let cursors = sent_events.map_or(&link.event_cursors, |sent_events| &sent_events.cursors);
+        let oldest = self.sites.oldest_event_time(cursors).await?;
         Ok(oldest.is_some_and(|at| at <= self.started_at))
     }
 
     /// Syncs the catalog from the cloud if either has changed. Returns the reason if a resource
     /// could not be synced.
-    async fn mirror(&mut self, dialer: &Dialer, edition: u64) -> Result<Option<String>, LinkError> {
+    async fn mirror(
+        &mut self,
+        dialer: &Dialer,
+        catalog_edition: u64,
+    ) -> Result<Option<String>, LinkError> {
         let is_fresh = |(cloud_edition, local_edition, at): (u64, u64, Instant)| {
-            (cloud_edition, local_edition) == (edition, self.sites.edition())
+            (cloud_edition, local_edition) == (catalog_edition, self.sites.edition())
                 && at.elapsed() < CATALOG_SYNC_INTERVAL
         };
         if self.last_catalog_sync.is_some_and(is_fresh) {
@@ -440,7 +452,7 @@ impl ExchangeLoop {
         // The sync's own writes trigger one more pass, which catches concurrent changes.
         let local_edition = self.sites.edition();
         let (cloud_edition, warning) =
-            Box::pin(self.sites.mirror(dialer, &self.linked_site)).await?;
+            Box::pin(self.sites.mirror_catalog(dialer, &self.linked_site)).await?;
         self.last_catalog_sync = Some((cloud_edition, local_edition, Instant::now()));
         if let Some(message) = &warning {
             tracing::warn!("{message}");
@@ -449,7 +461,7 @@ impl ExchangeLoop {
     }
 
     /// Records the outcome of an exchange.
-    async fn record_outcome(&mut self, failure: Option<String>, requested: u64) {
+    async fn record_outcome(&mut self, failure: Option<String>, request_number: u64) {
         match (&failure, self.failures) {
             (Some(error), 0) => tracing::warn!(
                 error,
@@ -469,7 +481,7 @@ impl ExchangeLoop {
 
         let now = self.sites.now();
         if let Err(error) = self
-            .change(|link| link.record_exchange(failure.as_deref(), requested, now))
+            .change(|link| link.record_exchange(failure.as_deref(), request_number, now))
             .await
         {
             tracing::debug!(%error, "the end of an exchange is not noted");
@@ -481,7 +493,7 @@ impl ExchangeLoop {
         let started_at = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
-            let Ok((link, _)) = self.link().await else {
+            let Ok((link, _)) = self.load_link().await else {
                 continue;
             };
 
@@ -489,15 +501,21 @@ impl ExchangeLoop {
                 .failures
                 .checked_sub(1)
                 .map(|retries| BACKOFF.delay(retries, 0));
-            let pause = link.pace.interval().min(backoff.unwrap_or(Duration::MAX));
-            let has_file = self.jobs.are_open() && self.downloader.has_result();
-            if started_at.elapsed() >= pause || link.requested > link.served || has_file {
+            let pause = link
+                .schedule
+                .interval()
+                .min(backoff.unwrap_or(Duration::MAX));
+            let has_file = self.job_progress.are_open() && self.downloader.has_result();
+            if started_at.elapsed() >= pause
+                || link.requested_exchanges > link.finished_exchange
+                || has_file
+            {
                 return;
             }
 
-            let may_have_results = self.commands.max(self.jobs).are_open()
+            let may_have_results = self.command_progress.max(self.job_progress).are_open()
                 && started_at.elapsed() >= self.follow_up_delay;
-            let is_live = link.pace.is_live && backoff.is_none();
+            let is_live = link.schedule.is_live && backoff.is_none();
             if is_live && (may_have_results || self.has_unsent_changes(&link).await == Ok(true)) {
                 return;
             }
@@ -510,19 +528,27 @@ impl ExchangeLoop {
             .site_store()?
             .backlog(&self.linked_site.site, 1)
             .await?;
-        Ok(backlog.count > 0 || self.sites.oldest_event(&link.events).await?.is_some())
+        Ok(backlog.count > 0
+            || self
+                .sites
+                .oldest_event_time(&link.event_cursors)
+                .await?
+                .is_some())
     }
 
     /// Long-polls the cloud for changes, if the site is live.
     async fn wait_for_cloud_changes(&self, dialer: Option<&Dialer>) {
-        let is_live =
-            self.failures == 0 && self.link().await.is_ok_and(|(link, _)| link.pace.is_live);
+        let is_live = self.failures == 0
+            && self
+                .load_link()
+                .await
+                .is_ok_and(|(link, _)| link.schedule.is_live);
         if let (Some(dialer), Some((edition, ..)), true) = (dialer, self.last_catalog_sync, is_live)
         {
             // Delay the long poll. A busy site would cancel it immediately and need a new TLS
             // handshake for each exchange.
             sleep(POLL_INTERVAL * 2).await;
-            let request = if self.commands == CommandProgress::Unknown {
+            let request = if self.command_progress == CommandProgress::Unknown {
                 SiteRequest::Wait(edition)
             } else {
                 SiteRequest::WaitWithCommands(edition)

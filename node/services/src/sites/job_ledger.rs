@@ -33,7 +33,7 @@ pub(super) struct Revision {
 #[derive(Default)]
 pub(super) struct JobLedger {
     /// The cloud's open jobs, with the revision of the site's open execution before the last report.
-    pub(super) listed: BTreeMap<JobId, Option<Revision>>,
+    pub(super) cloud_jobs: BTreeMap<JobId, Option<Revision>>,
     next_full_pass: Option<Instant>,
 }
 
@@ -41,26 +41,26 @@ impl JobLedger {
     /// Returns the requests of this exchange, and forgets the jobs that they list again.
     pub(super) fn plan(
         &mut self,
-        local: &BTreeMap<JobId, Revision>,
+        local_revisions: &BTreeMap<JobId, Revision>,
         now: Instant,
     ) -> Vec<SiteRequest> {
-        let mut changed = BTreeSet::new();
-        self.listed.retain(|job, revision| {
-            let is_unchanged = revision.is_some() && revision.as_ref() == local.get(job);
+        let mut changed_devices = BTreeSet::new();
+        self.cloud_jobs.retain(|job, revision| {
+            let is_unchanged = revision.is_some() && revision.as_ref() == local_revisions.get(job);
             if !is_unchanged {
-                changed.insert(job.device.clone());
+                changed_devices.insert(job.device.clone());
             }
             is_unchanged
         });
 
         let is_due = self.next_full_pass.is_none_or(|at| at <= now);
-        if is_due || self.listed.is_empty() {
-            self.listed.clear();
+        if is_due || self.cloud_jobs.is_empty() {
+            self.cloud_jobs.clear();
             self.next_full_pass = Some(now + FULL_PASS_INTERVAL);
             return vec![SiteRequest::Jobs(None)];
         }
 
-        let devices: Vec<_> = changed.into_iter().collect();
+        let devices: Vec<_> = changed_devices.into_iter().collect();
         let mut requests = vec![SiteRequest::UnconfirmedJobs(None)];
         requests.extend(
             devices
@@ -94,7 +94,7 @@ mod tests {
             let mut ledger = JobLedger::default();
             ledger.plan(&local, now);
             ledger
-                .listed
+                .cloud_jobs
                 .extend(jobs.iter().map(|job| (job.clone(), Some(revision(1)))));
             ledger.plan(&local, now + delay)
         };

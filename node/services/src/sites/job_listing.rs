@@ -21,7 +21,7 @@ use super::{
     model::LinkError,
     wire::{BATCH_BYTES, CloudResponse, JobPage, JobSource, Mirrors},
 };
-use crate::{artifacts::replication::ReadArtifact, catalog::refused};
+use crate::{artifacts::replication::ReadArtifact, catalog::map_catalog_error};
 
 /// Bounds the work that one call of an older site causes.
 const DECLINED_PAGES_MAX: usize = 16;
@@ -37,7 +37,7 @@ impl SiteService {
         store
             .catch_up()
             .await
-            .map_err(|error| refused(error.into()))?;
+            .map_err(|error| map_catalog_error(error.into()))?;
         Ok(store.read(Catalog::clone))
     }
 
@@ -120,7 +120,11 @@ impl SiteService {
         let mut after = None;
         for _ in 0..DECLINED_PAGES_MAX {
             let page = self.list_jobs(site, after, true).await?;
-            let reports = page.jobs.iter().map(|job| job.unsupported(site)).collect();
+            let reports = page
+                .jobs
+                .iter()
+                .map(|job| job.unsupported_report(site))
+                .collect();
             self.store_reports(site, reports).await?;
             after = page.next;
             if after.is_none() {
@@ -133,24 +137,24 @@ impl SiteService {
     /// Serves only the files of unfinished rollouts, because a digest is not a secret.
     pub(super) async fn read_file(
         &self,
-        mut part: ReadArtifact,
+        mut request: ReadArtifact,
     ) -> Result<CloudResponse, LinkError> {
         let catalog = self.certificates.catalog.read(Catalog::clone);
         let is_offered = mirrored_rollouts(&catalog, self.now()).any(|rollout| {
             rollout
                 .files
                 .artifacts()
-                .any(|artifact| artifact.sha256 == part.digest)
+                .any(|artifact| artifact.sha256 == request.digest)
         });
         if !is_offered {
             return Err(LinkError::Conflict(format!(
                 "no unfinished rollout uses the file with the SHA-256 {}",
-                hex::encode(part.digest)
+                hex::encode(request.digest)
             )));
         }
 
-        part.length = part.length.min(BATCH_BYTES.into());
-        let bytes = part.read_from_any_node(&self.certificates.cluster).await;
+        request.length = request.length.min(BATCH_BYTES.into());
+        let bytes = request.read_from_any_node(&self.certificates.cluster).await;
         bytes.map(CloudResponse::File).map_err(LinkError::Conflict)
     }
 
@@ -178,7 +182,7 @@ fn mirrored_rollouts(catalog: &Catalog, now: Timestamp) -> impl Iterator<Item = 
     catalog
         .list(Kind::Rollout, None)
         .filter(|(_, resource)| resource.spec.contains("artifact"))
-        .filter_map(move |(name, resource)| catalog.rollout_of(name, resource))
+        .filter_map(move |(name, resource)| catalog.parse_rollout(name, resource))
         .filter(move |rollout| rollout.needs_mirror(now))
 }
 

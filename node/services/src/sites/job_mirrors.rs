@@ -22,7 +22,7 @@ use super::{
     model::LinkError,
     wire::{CloudResponse, JobSource, Mirrors, SiteRequest, unexpected_response},
 };
-use crate::{catalog::refused, certificates::Vault as _};
+use crate::{catalog::map_catalog_error, certificates::Vault as _};
 
 /// Explains why the site cannot start the jobs of a rollout.
 #[derive(Debug)]
@@ -120,7 +120,7 @@ impl SiteService {
         }
 
         downloader
-            .require(&self.certificates.cluster, dialer, name, &cloud_artifact)
+            .ensure_downloaded(&self.certificates.cluster, dialer, name, &cloud_artifact)
             .await?;
         if !is_local {
             self.put_mirror(Kind::Artifact, name, spec.to_owned())
@@ -180,7 +180,7 @@ impl SiteService {
                 match self.certificates.catalog.change(change).await {
                     // An artifact stays while a rollout of the site uses it.
                     Ok(_) | Err(CatalogError::Rejected(_)) => {},
-                    Err(error) => return Err(refused(error).into()),
+                    Err(error) => return Err(map_catalog_error(error).into()),
                 }
             }
         }
@@ -213,7 +213,7 @@ fn cloud_change(kind: Kind, name: &Name, verb: Verb) -> Change {
         name: name.clone(),
         verb,
         conditions: Conditions::default(),
-        by: CLOUD_AUTHOR.to_owned(),
+        caller: CLOUD_AUTHOR.to_owned(),
     }
 }
 

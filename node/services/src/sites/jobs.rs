@@ -39,15 +39,15 @@ impl SiteService {
         // A failure leaves an empty ledger.
         let mut ledger = std::mem::take(saved_ledger);
         // The jobs of a deleted rollout must not wait for the next full pass.
-        if !ledger.listed.is_empty() {
+        if !ledger.cloud_jobs.is_empty() {
             let obsolete = request_obsolete(dialer, self.mirrors()).await?;
             if !obsolete.rollouts.is_empty() {
-                ledger.listed.clear();
+                ledger.cloud_jobs.clear();
             }
         }
         let local_revisions = Box::pin(self.local_revisions()).await?;
         let mut requests = ledger.plan(&local_revisions, Instant::now());
-        let is_full_pass = ledger.listed.is_empty();
+        let is_full_pass = ledger.cloud_jobs.is_empty();
 
         let mut progress = CommandProgress::Finished;
         let mut has_blocked_jobs = false;
@@ -68,13 +68,13 @@ impl SiteService {
             send_reports(dialer, reports).await?;
 
             for job in page.jobs {
-                has_blocked_jobs |= job.obstacle.is_some();
+                has_blocked_jobs |= job.blocker.is_some();
                 let id = JobId {
                     mirror: job.mirror,
                     device: job.key.device,
                 };
                 let revision = local_revisions.get(&id).copied();
-                ledger.listed.insert(id, revision);
+                ledger.cloud_jobs.insert(id, revision);
             }
             if page.next.is_some() {
                 requests.push(if is_full_pass {
@@ -89,7 +89,7 @@ impl SiteService {
         if is_full_pass {
             Box::pin(self.clean_up_jobs(dialer, &ledger)).await?;
         }
-        if !ledger.listed.is_empty() {
+        if !ledger.cloud_jobs.is_empty() {
             progress = progress.max(CommandProgress::Waiting);
         }
         // A download for jobs that have already started continues only in full passes.
@@ -102,16 +102,16 @@ impl SiteService {
     async fn local_revisions(&self) -> Result<BTreeMap<JobId, Revision>, LinkError> {
         let mut revisions = BTreeMap::new();
         for mirror in self.mirrors().rollouts {
-            for local in self.open_jobs(&mirror).await? {
+            for execution in self.open_jobs(&mirror).await? {
                 let id = JobId {
                     mirror: mirror.clone(),
-                    device: local.key.device,
+                    device: execution.key.device,
                 };
                 revisions.insert(
                     id,
                     Revision {
-                        version: local.version,
-                        updated_at: local.updated_at,
+                        version: execution.version,
+                        updated_at: execution.updated_at,
                     },
                 );
             }
@@ -130,10 +130,10 @@ impl SiteService {
 
         let executions = self.certificates.router.executions()?;
         let listing = Listing {
-            of: ExecutionScope::Rollout(rollout.id()),
+            scope: ExecutionScope::Rollout(rollout.id()),
             statuses: vec![Status::Queued, Status::InProgress],
             command: None,
-            among: None,
+            device_query: None,
             after: None,
             limit: usize::MAX,
         };
@@ -183,7 +183,7 @@ impl SiteService {
                 );
             } else {
                 let mut waiting_job = job.clone();
-                waiting_job.obstacle = Some(format!(
+                waiting_job.blocker = Some(format!(
                     "waiting for all nodes of the site `{site}` to run release 0.4"
                 ));
                 reports.extend(waiting_job.report(None));
@@ -200,7 +200,7 @@ impl SiteService {
         let executions = self.certificates.router.executions()?;
         let is_failed = job.may_start() && matches!(blocker, Some(Obstacle::Permanent(_)));
         if let Some(Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) = blocker {
-            job.obstacle = Some(reason.clone());
+            job.blocker = Some(reason.clone());
         }
 
         for _ in 0..START_ATTEMPTS {
@@ -210,7 +210,7 @@ impl SiteService {
             match reply.executions.first() {
                 None if is_failed => {
                     return Ok(Some(
-                        job.report_status(Status::Failed, job.obstacle.as_deref()),
+                        job.report_status(Status::Failed, job.blocker.as_deref()),
                     ));
                 },
                 None if job.may_start() => tokio::time::sleep(START_RETRY_DELAY).await,
@@ -228,7 +228,7 @@ impl SiteService {
         let mut mirrors = self.mirrors();
         for name in mirrors.rollouts.clone() {
             let mut devices: BTreeSet<_> = ledger
-                .listed
+                .cloud_jobs
                 .keys()
                 .filter(|job| job.mirror == name)
                 .map(|job| job.device.clone())
@@ -246,17 +246,20 @@ impl SiteService {
         &self,
         dialer: &Dialer,
         mirror: &Name,
-        listed: &mut BTreeSet<ClientId>,
+        listed_devices: &mut BTreeSet<ClientId>,
     ) -> Result<(), LinkError> {
         let executions = self.certificates.router.executions()?;
         let mut unlisted = self.open_jobs(mirror).await?;
-        unlisted.retain(|local| !listed.contains(&local.key.device));
+        unlisted.retain(|execution| !listed_devices.contains(&execution.key.device));
 
         for batch in unlisted.chunks(DEVICES_MAX) {
             // The listing can miss a shard that is changing its owner. A request by device cannot.
-            let devices = batch.iter().map(|local| local.key.device.clone()).collect();
+            let devices = batch
+                .iter()
+                .map(|execution| execution.key.device.clone())
+                .collect();
             let page = request_page(dialer, &SiteRequest::JobsOf(devices)).await?;
-            listed.extend(
+            listed_devices.extend(
                 page.jobs
                     .into_iter()
                     .filter(|job| job.mirror == *mirror)
@@ -265,16 +268,16 @@ impl SiteService {
 
             let ended = batch
                 .iter()
-                .filter(|local| !listed.contains(&local.key.device));
+                .filter(|execution| !listed_devices.contains(&execution.key.device));
             let cancellations: Vec<_> = ended
-                .map(|local| {
+                .map(|execution| {
                     let cancel = Request::Cancel {
-                        source: local.key.source.clone(),
+                        source: execution.key.source.clone(),
                         force: true,
                         expected_version: None,
                         details: None,
                     };
-                    executions.request(&local.key.device, cancel)
+                    executions.request(&execution.key.device, cancel)
                 })
                 .collect();
             // A rejection means that the job has ended meanwhile.

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     access::Scope,
-    catalog::{SecretCipher, refused},
+    catalog::{SecretCipher, map_catalog_error},
     users::Secret,
 };
 
@@ -50,7 +50,7 @@ impl SiteService {
         for (site, link) in links.into_iter().filter(|(_, link)| link.left_at.is_none()) {
             let mut backlog = self.site_store()?.backlog(&site, limit).await?;
             let oldest = match link.side() {
-                SyncSide::Site => self.oldest_event(&link.events).await?,
+                SyncSide::Site => self.oldest_event_time(&link.event_cursors).await?,
                 SyncSide::Cloud => None,
             };
             backlog += Backlog { count: 0, oldest };
@@ -67,16 +67,17 @@ impl SiteService {
     /// Checks that this cluster can take the role `end`. It cannot be both cloud and site, or two
     /// different sites.
     async fn check_can_link(&self, site: &str, sync_side: SyncSide) -> Result<(), LinkError> {
-        for (other, link) in self.site_store()?.links(None).await?.0 {
-            if link.side() == SyncSide::Site && (sync_side == SyncSide::Cloud || other != site) {
+        for (other_site, link) in self.site_store()?.links(None).await?.0 {
+            if link.side() == SyncSide::Site && (sync_side == SyncSide::Cloud || other_site != site)
+            {
                 return conflict(format!(
-                    "this cluster is the site `{other}` of a cloud: `umbel ctl site-link delete {other}` ends that"
+                    "this cluster is the site `{other_site}` of a cloud: `umbel ctl site-link delete {other_site}` ends that"
                 ));
             } else if link.side() != sync_side {
                 return conflict(format!(
-                    "this cluster is the cloud of the site `{other}`, and cannot be a site itself"
+                    "this cluster is the cloud of the site `{other_site}`, and cannot be a site itself"
                 ));
-            } else if other == site && link.left_at.is_some() {
+            } else if other_site == site && link.left_at.is_some() {
                 return conflict(format!(
                     "the link of `{site}` is still being removed: try again in a moment"
                 ));
@@ -122,11 +123,11 @@ impl SiteService {
             name,
             verb: Verb::Create("{}".to_owned()),
             conditions: Conditions::default(),
-            by: request.author,
+            caller: request.author,
         };
         match self.certificates.catalog.change(change).await {
             Ok(_) | Err(CatalogError::Rejected(ChangeError::Exists(..))) => {},
-            Err(error) => return Err(refused(error).into()),
+            Err(error) => return Err(map_catalog_error(error).into()),
         }
 
         let store = self.site_store()?;
@@ -137,7 +138,7 @@ impl SiteService {
             expires_at: now + request.ttl,
         };
         store
-            .change(site, |link| {
+            .update_link(site, |link| {
                 let role = Role::Cloud {
                     invitation: None,
                     credential: None,
@@ -179,7 +180,7 @@ impl SiteService {
             .catalog
             .encryption_key()
             .await
-            .map_err(refused)?;
+            .map_err(map_catalog_error)?;
         let secret = new_secret();
         let Some(encrypted) = SecretCipher::new(&key)
             .and_then(|cipher| cipher.encrypt(&encryption_context(&site), &secret))
@@ -195,9 +196,9 @@ impl SiteService {
         };
 
         let link = Link {
-            pace: schedule,
+            schedule,
             generation,
-            requested: 1,
+            requested_exchanges: 1,
             ..Link::new(
                 Role::Site(CloudEndpoint {
                     urls,
@@ -208,12 +209,14 @@ impl SiteService {
             )
         };
         self.site_store()?
-            .change(&site, |stored| *stored = Some(link.clone()))
+            .update_link(&site, |stored| *stored = Some(link.clone()))
             .await?;
         tracing::info!(site, "this cluster has joined a cloud");
 
-        self.wait_for_link(&site, |link| link.is_none_or(|link| link.served > 0))
-            .await?;
+        self.wait_for_link(&site, |link| {
+            link.is_none_or(|link| link.finished_exchange > 0)
+        })
+        .await?;
         Ok(site)
     }
 
@@ -223,24 +226,29 @@ impl SiteService {
         schedule: Option<SyncSchedule>,
     ) -> Result<bool, LinkError> {
         let store = self.site_store()?;
-        let update = store.change(site, |link| {
+        let update = store.update_link(site, |link| {
             let link = link.as_mut().filter(|link| link.left_at.is_none());
             let link = link.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?;
             if link.side() == SyncSide::Cloud {
                 return conflict("the cloud cannot connect to a site: do this at the site");
             }
-            (link.requested, link.pace) = (link.requested + 1, schedule.unwrap_or(link.pace));
-            Ok(link.requested)
+            (link.requested_exchanges, link.schedule) = (
+                link.requested_exchanges + 1,
+                schedule.unwrap_or(link.schedule),
+            );
+            Ok(link.requested_exchanges)
         });
-        let number = update.await??;
-        self.wait_for_link(site, |link| link.is_none_or(|link| link.served >= number))
-            .await
+        let request_number = update.await??;
+        self.wait_for_link(site, |link| {
+            link.is_none_or(|link| link.finished_exchange >= request_number)
+        })
+        .await
     }
 
     async fn end_link(&self, site: &str) -> Result<(), LinkError> {
         let store = self.site_store()?;
         let now = self.now();
-        let update = store.change(site, |link| {
+        let update = store.update_link(site, |link| {
             let link = link.as_mut()?;
             link.left_at.get_or_insert(now);
             Some(link.side())
@@ -298,8 +306,8 @@ impl SiteService {
         mut deletion: PersonDeletion,
         is_dry_run: bool,
     ) -> BoxFuture<'_, Result<PendingDeletion, LinkError>> {
-        deletion.events.devices = scope.narrow_query(deletion.events.devices);
-        Box::pin(async move { self.order_deletion(&deletion, is_dry_run).await })
+        deletion.event_filter.devices = scope.narrow_query(deletion.event_filter.devices);
+        Box::pin(async move { self.request_deletion(&deletion, is_dry_run).await })
     }
 
     /// In the cloud: creates a join token and returns it with its expiry time.

@@ -52,14 +52,14 @@ impl SiteService {
     /// Removes the remaining data of an ended link, and then the link.
     async fn clean_up_link(&self, linked_site: &LinkedSite) -> Result<(), LinkError> {
         let store = self.site_store()?;
-        if linked_site.end == SyncSide::Cloud {
+        if linked_site.side == SyncSide::Cloud {
             self.delete_site_cas(&linked_site.site).await?;
             Box::pin(self.erasures.forget_site(&linked_site.site)).await?;
         }
         self.forget_deletions(&linked_site.site).await?;
         if store.run_scan(linked_site, &Task::Forget).await? {
             store
-                .change(&linked_site.site, |link| {
+                .update_link(&linked_site.site, |link| {
                     drop(link.take_if(|link| link.left_at.is_some()));
                 })
                 .await?;
@@ -74,13 +74,13 @@ impl SiteService {
         let store = self.site_store()?;
         let site = linked_site.site.as_str();
         let generation = link.generation;
-        if link.filled != generation {
+        if link.queued_generation != generation {
             if store.run_scan(linked_site, &Task::Fill(generation)).await? {
                 Box::pin(self.certificates.sync_unassigned_revocations(site)).await?;
                 store
-                    .change(site, |link| {
+                    .update_link(site, |link| {
                         if let Some(link) = link {
-                            link.filled = generation;
+                            link.queued_generation = generation;
                         }
                     })
                     .await?;
@@ -89,20 +89,22 @@ impl SiteService {
         }
 
         let is_silent = link.is_silent(self.now());
-        if link.shown_silent == Some(is_silent) {
+        if link.is_marked_silent == Some(is_silent) {
             return Ok(());
         }
 
         let silent_flag = |silent_flag| {
             move |link: &mut Option<Link>| {
                 if let Some(link) = link {
-                    link.shown_silent = silent_flag;
+                    link.is_marked_silent = silent_flag;
                 }
             }
         };
-        store.change(site, silent_flag(None)).await?;
+        store.update_link(site, silent_flag(None)).await?;
         if store.run_scan(linked_site, &Task::Show(is_silent)).await? {
-            store.change(site, silent_flag(Some(is_silent))).await?;
+            store
+                .update_link(site, silent_flag(Some(is_silent)))
+                .await?;
             log_reachability(site, is_silent);
         }
         Ok(())
@@ -142,11 +144,11 @@ impl LinkMaintenance {
         for (site, link) in &links {
             let linked_site = LinkedSite {
                 site: site.clone(),
-                end: link.side(),
+                side: link.side(),
             };
             let result = if link.left_at.is_some() {
                 Box::pin(self.sites.clean_up_link(&linked_site)).await
-            } else if link.is_joined() && linked_site.end == SyncSide::Cloud {
+            } else if link.is_joined() && linked_site.side == SyncSide::Cloud {
                 Box::pin(self.sites.maintain_link(&linked_site, link)).await
             } else {
                 Ok(())

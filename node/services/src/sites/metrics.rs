@@ -62,11 +62,11 @@ pub(super) fn update_gauges(site: &str, link: Option<&Link>, backlog: Backlog, n
     set(LAG, now.since(backlog.oldest.unwrap_or(now)).as_secs_f64());
     set(
         SILENCE,
-        link.map_or(0.0, |link| link.silence(now).as_secs_f64()),
+        link.map_or(0.0, |link| link.time_since_exchange(now).as_secs_f64()),
     );
     set(
         INTERVAL,
-        link.map_or(0.0, |link| link.pace.interval().as_secs_f64()),
+        link.map_or(0.0, |link| link.schedule.interval().as_secs_f64()),
     );
     set(
         SILENT,

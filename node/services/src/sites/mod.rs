@@ -77,7 +77,7 @@ pub struct SiteService {
     /// Path of the API's TLS certificate, if any.
     api_certificate: Option<PathBuf>,
     download_origin: Option<String>,
-    long_polls: Semaphore,
+    long_poll_permits: Semaphore,
     /// The bound address of the HTTPS API, if any.
     api_address: OnceLock<SocketAddr>,
 }
@@ -102,7 +102,7 @@ impl SiteService {
             shard_count,
             api_certificate: settings.api_certificate,
             download_origin: settings.download_origin,
-            long_polls: Semaphore::new(LONG_POLLS_MAX),
+            long_poll_permits: Semaphore::new(LONG_POLLS_MAX),
             api_address: OnceLock::new(),
         })
     }

@@ -74,9 +74,9 @@ pub struct LinkStatus {
 #[derive(Clone, Debug)]
 pub struct PersonDeletion {
     /// The person's events, in the caller's device scope.
-    pub events: Filter,
+    pub event_filter: Filter,
     /// The sites whose enrollment lists lose the person.
-    pub enrollments: AccessScope,
+    pub enrollment_scope: AccessScope,
 }
 
 /// The linked clusters that have not confirmed the deletion of a person.
@@ -85,5 +85,5 @@ pub struct PendingDeletion {
     /// In the cloud: the names of the sites.
     pub sites: Vec<String>,
     /// At a site: whether the cloud has yet to confirm.
-    pub cloud: bool,
+    pub awaits_cloud: bool,
 }

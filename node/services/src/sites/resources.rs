@@ -27,7 +27,7 @@ use super::{
     wire::{BATCH_BYTES, CloudResponse, Key, SiteRequest, unexpected_response},
 };
 use crate::{
-    catalog::refused,
+    catalog::map_catalog_error,
     certificates::{LINK_CA_PREFIX, RETIRED_CA_PREFIX},
 };
 
@@ -179,7 +179,7 @@ impl SiteService {
     pub(super) async fn manifest(&self, site: &str) -> Result<CloudResponse, LinkError> {
         // Another node may already have sent the site a newer catalog.
         let caught_up = self.certificates.catalog.catch_up().await;
-        caught_up.map_err(|error| refused(error.into()))?;
+        caught_up.map_err(|error| map_catalog_error(error.into()))?;
         let edition = self.edition();
         let resources = self.resources_for_site(site).into_iter();
         let resources =
@@ -187,9 +187,13 @@ impl SiteService {
         Ok(CloudResponse::Manifest(edition, resources.collect()))
     }
 
-    pub(super) async fn fetch(&self, site: &str, keys: &[Key]) -> Result<CloudResponse, LinkError> {
+    pub(super) async fn fetch_specs(
+        &self,
+        site: &str,
+        keys: &[Key],
+    ) -> Result<CloudResponse, LinkError> {
         let caught_up = self.certificates.catalog.catch_up().await;
-        caught_up.map_err(|error| refused(error.into()))?;
+        caught_up.map_err(|error| map_catalog_error(error.into()))?;
 
         let resources = self.resources_for_site(site);
         let mut specs = Vec::new();
@@ -209,7 +213,7 @@ impl SiteService {
 
     /// At the site: syncs the catalog from the cloud. Returns the cloud's edition, and the reason
     /// if a resource could not be synced.
-    pub(super) async fn mirror(
+    pub(super) async fn mirror_catalog(
         &self,
         dialer: &Dialer,
         linked_site: &LinkedSite,
@@ -220,11 +224,11 @@ impl SiteService {
             return Err(unexpected_response());
         };
 
-        let local = self.resources();
+        let local_resources = self.resources();
         let mut warning = None;
         let mut outdated = Vec::new();
         for (key, fingerprint) in &manifest {
-            if local
+            if local_resources
                 .get(key)
                 .is_none_or(|(kind, resource)| mirror::fingerprint(*kind, resource) != *fingerprint)
             {
@@ -249,19 +253,23 @@ impl SiteService {
             let keys: Vec<_> = outdated.drain(..specs.len()).collect();
             for (key, spec) in keys.into_iter().zip(specs) {
                 let Some(spec) = spec else { continue };
-                let current = local.get(&key).map(|(_, current)| current.as_ref());
-                warning = warning.or(self.put(linked_site, key, spec, current).await?);
+                let current = local_resources
+                    .get(&key)
+                    .map(|(_, current)| current.as_ref());
+                warning = warning.or(self
+                    .mirror_resource(linked_site, key, spec, current)
+                    .await?);
             }
         }
 
-        let mut obsolete = local;
+        let mut obsolete = local_resources;
         obsolete.retain(|key, (_, resource)| {
             resource.changed_by == mirror::CLOUD_AUTHOR && !manifest.contains_key(key)
         });
-        Ok((edition, warning.or(self.delete(obsolete).await?)))
+        Ok((edition, warning.or(self.delete_resources(obsolete).await?)))
     }
 
-    async fn put(
+    async fn mirror_resource(
         &self,
         linked_site: &LinkedSite,
         key: Key,
@@ -291,22 +299,21 @@ impl SiteService {
             let site_spec = mirror::strip_status(&mirror::spec(kind, current));
             if cloud_spec != site_spec {
                 let write_of = |side, at, value| ConflictingWrite {
-                    end: side,
+                    side,
                     at,
                     value: Some(value),
                 };
-                let field_conflict = FieldConflict {
-                    member: String::new(),
-                    why: ConflictReason::CloudOwns,
-                    kept: write_of(SyncSide::Cloud, self.now(), cloud_spec),
-                    lost: write_of(SyncSide::Site, current.changed_at, site_spec),
+                let details = FieldConflict {
+                    pointer: String::new(),
+                    reason: ConflictReason::CloudOwns,
+                    winner: write_of(SyncSide::Cloud, self.now(), cloud_spec),
+                    loser: write_of(SyncSide::Site, current.changed_at, site_spec),
                 };
-                let conflict = Conflict::new(
-                    &SyncItem::Resource(key.0, key.1),
-                    field_conflict,
-                    self.now(),
-                );
-                self.site_store()?.log(linked_site, conflict, true).await?;
+                let conflict =
+                    Conflict::new(&SyncItem::Resource(key.0, key.1), details, self.now());
+                self.site_store()?
+                    .log_conflict(linked_site, conflict, true)
+                    .await?;
             }
         }
 
@@ -326,7 +333,7 @@ impl SiteService {
     }
 
     /// Deletes resources in repeated passes while it makes progress, because some depend on others.
-    async fn delete(&self, mut obsolete: Resources) -> Result<Option<String>, LinkError> {
+    async fn delete_resources(&self, mut obsolete: Resources) -> Result<Option<String>, LinkError> {
         loop {
             let previous_count = obsolete.len();
             let mut warning = None;
@@ -339,7 +346,7 @@ impl SiteService {
                     name,
                     verb: Verb::Delete,
                     conditions: Conditions::default(),
-                    by: mirror::CLOUD_AUTHOR.to_owned(),
+                    caller: mirror::CLOUD_AUTHOR.to_owned(),
                 };
                 if let Some(reason) = self.change_resource(change).await? {
                     warning = Some(reason);
@@ -362,7 +369,7 @@ impl SiteService {
             Err(CatalogError::Rejected(error)) => Ok(Some(format!(
                 "the site's {label} differs from the cloud's: {error}"
             ))),
-            Err(error @ CatalogError::Meta(_)) => Err(refused(error).into()),
+            Err(error @ CatalogError::Meta(_)) => Err(map_catalog_error(error).into()),
         }
     }
 }

@@ -45,30 +45,30 @@ fn request_and_response_encoding_is_stable() {
         message: "m".to_owned(),
     });
     let batch = SyncRequest {
-        greeting: BatchHeader {
-            number: 1,
-            restores: 2,
-            pace: SyncSchedule::default(),
+        header: BatchHeader {
+            sequence: 1,
+            restore_marker: 2,
+            schedule: SyncSchedule::default(),
             now,
-            waiting: 3,
+            pending_changes: 3,
             last_error,
         },
         receipts: vec![(ticket.clone(), Verdict::Later)],
         changes: vec![change.clone()],
         events: [(device, vec![EventPart::new(EventId::parse("e").unwrap())])].into(),
-        wanted: 8,
+        max_response_bytes: 8,
     };
     let answer = SyncResponse {
-        number: 1,
+        sequence: 1,
         generation: 2,
         now,
         verdicts: vec![Verdict::Settled, Verdict::Unknown],
-        has_events: true,
+        events_stored: true,
         changes: vec![(ticket, change)],
-        waiting: 3,
+        backlog: 3,
         is_preparing: false,
         edition: 6,
-        authority: None,
+        site_ca_id: None,
     };
     let calls = [
         SiteRequest::Join([1; 32]),
@@ -103,12 +103,12 @@ fn deletion_encoding_is_stable() {
     };
     let deletion = Deletion {
         number: 7,
-        events: filter,
+        event_filter: filter,
         enrolled_until: Some(Timestamp::from_millis(6)),
     };
     let report = DeletionReport {
-        done: vec![7],
-        ordered: Vec::new(),
+        completed: vec![7],
+        requested: Vec::new(),
     };
     assert_eq!(hex(&SiteRequest::Deletions(report)), "0106010700");
     assert_eq!(
@@ -167,9 +167,9 @@ fn command_encoding_is_stable() {
             is_serial: false,
         },
         delivery: Delivery::UntilAnswered,
-        expires: Duration::from_secs(9),
+        start_timeout: Duration::from_secs(9),
         timeout: None,
-        by: "b".to_owned(),
+        sender: "b".to_owned(),
         annotations: String::new(),
     };
     let key = execution::Key {

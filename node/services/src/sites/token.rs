@@ -80,7 +80,7 @@ pub(super) fn validate_urls(urls: &[String]) -> Result<Vec<String>, LinkError> {
 
     let checked = urls.iter().map(|url| {
         let url = url.trim().trim_end_matches('/');
-        let is_valid = url.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https") && umbel_web::is_private(&uri));
+        let is_valid = url.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https") && umbel_web::is_secure_url(&uri));
         let reason = "a cloud address must be the HTTPS URL of its API, like https://cloud.example.com:8444, without user or query";
         (is_valid && !url.contains(['@', '?', '#'])).then(|| url.to_owned()).ok_or_else(|| invalid(reason.to_owned()))
     });

@@ -35,7 +35,7 @@ pub(super) const COUNTED_MAX: u32 = 1_000;
 pub(super) struct Outgoing {
     pub(super) changes: Vec<(Ticket, Change)>,
     /// Backlog after this batch.
-    pub(super) waiting: u64,
+    pub(super) backlog: u64,
     /// Set if a review completed, even if its changes are not sent yet.
     pub(super) has_reviewed: bool,
 }
@@ -62,13 +62,13 @@ impl SiteService {
     pub(super) async fn collect_outgoing(
         &self,
         linked_site: &LinkedSite,
-        bytes: u32,
+        max_bytes: u32,
     ) -> Result<Outgoing, LinkError> {
         let store = self.site_store()?;
         let deadline = Instant::now() + REVIEW_TIMEOUT;
         let mut has_reviewed = false;
         let collected = loop {
-            let mut collected = store.collect(linked_site, bytes).await?;
+            let mut collected = store.collect(linked_site, max_bytes).await?;
             let reviews = std::mem::take(&mut collected.reviews);
             if reviews.is_empty()
                 || Instant::now() >= deadline
@@ -79,16 +79,16 @@ impl SiteService {
             has_reviewed = true;
         };
 
-        let mut waiting = 0;
+        let mut remaining = 0;
         if collected.has_more {
             let backlog = store.backlog(&linked_site.site, COUNTED_MAX).await?.count;
-            waiting = backlog
+            remaining = backlog
                 .saturating_sub(collected.changes.len() as u64)
                 .max(1);
         }
         Ok(Outgoing {
             changes: collected.changes,
-            waiting,
+            backlog: remaining,
             has_reviewed,
         })
     }
@@ -142,7 +142,11 @@ impl SiteService {
         ticket: Ticket,
     ) -> Option<Ticket> {
         let result = async {
-            if self.site_store()?.review(linked_site, &device).await? {
+            if self
+                .site_store()?
+                .reconcile_device(linked_site, &device)
+                .await?
+            {
                 self.certificates.sync_device_certificates(&device).await?;
             }
             Ok(Verdict::Settled)
@@ -172,7 +176,7 @@ impl SiteService {
                 .push((index, change));
         }
 
-        let protected = if by_key.is_empty() {
+        let protected_groups = if by_key.is_empty() {
             BTreeSet::new()
         } else {
             self.protected_memberships()
@@ -183,7 +187,7 @@ impl SiteService {
                 linked_site,
                 key,
                 changes,
-                &protected,
+                &protected_groups,
             )));
         }
         let results: Vec<_> = stream::iter(futures)
@@ -204,7 +208,7 @@ impl SiteService {
         linked_site: &LinkedSite,
         key: OrderingKey,
         changes: Vec<(usize, Change)>,
-        protected: &BTreeSet<String>,
+        protected_groups: &BTreeSet<String>,
     ) -> Vec<(usize, Verdict)> {
         if let OrderingKey::List(list) = key {
             let (indexes, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
@@ -225,7 +229,7 @@ impl SiteService {
 
         let mut verdicts = Vec::new();
         for (index, change) in changes {
-            let result = Box::pin(self.apply_change(linked_site, change, protected)).await;
+            let result = Box::pin(self.apply_change(linked_site, change, protected_groups)).await;
             verdicts.push((index, defer_on_error(linked_site, result)));
         }
         verdicts
@@ -251,7 +255,7 @@ impl SiteService {
         &self,
         linked_site: &LinkedSite,
         change: Change,
-        protected: &BTreeSet<String>,
+        protected_groups: &BTreeSet<String>,
     ) -> Result<Verdict, LinkError> {
         let store = self.site_store()?;
         let (item, replica, version) = match change {
@@ -261,7 +265,7 @@ impl SiteService {
                 version,
             } => (item, replica, version),
             Change::Conflict(conflict) => {
-                store.log(linked_site, conflict, false).await?;
+                store.log_conflict(linked_site, conflict, false).await?;
                 return Ok(Verdict::Settled);
             },
         };
@@ -271,8 +275,8 @@ impl SiteService {
             item: item.clone(),
             replica,
             version,
-            guarded: if is_record {
-                protected.clone()
+            protected_fields: if is_record {
+                protected_groups.clone()
             } else {
                 BTreeSet::new()
             },
@@ -281,7 +285,7 @@ impl SiteService {
         let router = &self.certificates.router;
         let mut command_state = None;
         if let (SyncSide::Site, SyncItem::Shadow(device, ShadowKind::Classic)) =
-            (linked_site.end, &item)
+            (linked_site.side, &item)
         {
             command_state = router.desired_command_state(device).await?;
         }

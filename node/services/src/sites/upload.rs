@@ -48,7 +48,10 @@ impl SiteService {
     }
 
     /// Returns the arrival time of the oldest event at the cursors, if any.
-    pub(super) async fn oldest_event(&self, cursors: &[u64]) -> Result<Option<Timestamp>, Refused> {
+    pub(super) async fn oldest_event_time(
+        &self,
+        cursors: &[u64],
+    ) -> Result<Option<Timestamp>, Refused> {
         let next = self.events_after(cursors, 1).await?;
         Ok(next.iter().flatten().map(|event| event.received_at).min())
     }
@@ -72,7 +75,7 @@ impl SiteService {
                     break;
                 }
                 let received_at = event.received_at;
-                let mut part = event.known;
+                let mut part = event.merged;
                 // Attachments stay in this cluster.
                 part.attachments.clear();
                 // The cloud dates an event without a time by its arrival, but a time that is set
@@ -114,7 +117,7 @@ impl SiteService {
         let router = &self.certificates.router;
         let cloud = LinkedSite {
             site: site.to_owned(),
-            end: SyncSide::Cloud,
+            side: SyncSide::Cloud,
         };
         let view = router.device(&device).await?;
         let is_at_site = view.map(|view| view.record.attributes.site.as_deref() == Some(site));
@@ -154,18 +157,18 @@ impl SiteService {
         let now = self.now();
 
         let write_of = |side, value| ConflictingWrite {
-            end: side,
+            side,
             at: now,
             value,
         };
-        let field_conflict = FieldConflict {
-            member: "/events".to_owned(),
-            why: ConflictReason::Refused,
-            kept: write_of(SyncSide::Cloud, None),
-            lost: write_of(SyncSide::Site, Some(dropped_json)),
+        let details = FieldConflict {
+            pointer: "/events".to_owned(),
+            reason: ConflictReason::Refused,
+            winner: write_of(SyncSide::Cloud, None),
+            loser: write_of(SyncSide::Site, Some(dropped_json)),
         };
-        let conflict = Conflict::new(&SyncItem::Device(device), field_conflict, now);
-        self.site_store()?.log(cloud, conflict, true).await
+        let conflict = Conflict::new(&SyncItem::Device(device), details, now);
+        self.site_store()?.log_conflict(cloud, conflict, true).await
     }
 }
 

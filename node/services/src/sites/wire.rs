@@ -120,32 +120,38 @@ pub(super) struct Mirrors {
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncRequest {
-    pub(super) greeting: BatchHeader,
+    #[serde(rename = "greeting")]
+    pub(super) header: BatchHeader,
     /// Results for the changes in the previous response.
     pub(super) receipts: Vec<(Ticket, Verdict)>,
     pub(super) changes: Vec<Change>,
     pub(super) events: Events,
     /// Maximum bytes of changes in the response.
-    pub(super) wanted: u32,
+    #[serde(rename = "wanted")]
+    pub(super) max_response_bytes: u32,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncResponse {
-    pub(super) number: u64,
+    #[serde(rename = "number")]
+    pub(super) sequence: u64,
     pub(super) generation: u64,
     pub(super) now: Timestamp,
     /// The result for each change in the batch. `has_events` acknowledges the batch's events.
     pub(super) verdicts: Vec<Verdict>,
-    pub(super) has_events: bool,
+    #[serde(rename = "has_events")]
+    pub(super) events_stored: bool,
     pub(super) changes: Vec<(Ticket, Change)>,
     /// Backlog after this response.
-    pub(super) waiting: u64,
+    #[serde(rename = "waiting")]
+    pub(super) backlog: u64,
     /// Set while the cloud still determines what the site lacks.
     pub(super) is_preparing: bool,
     /// Edition of the cloud's catalog.
     pub(super) edition: u64,
     /// The site CA that the cloud trusts.
-    pub(super) authority: Option<CertificateId>,
+    #[serde(rename = "authority")]
+    pub(super) site_ca_id: Option<CertificateId>,
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Result<Vec<u8>, LinkError> {

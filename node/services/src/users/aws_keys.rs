@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     access::Principal,
-    catalog::{PreparedChange, Refused, SecretCipher, refused},
+    catalog::{PreparedChange, Refused, SecretCipher, map_catalog_error},
     certificates::Vault,
 };
 
@@ -48,7 +48,7 @@ pub async fn with_signing_key(
 
     let key = match &prepared.secret {
         Some(secret) if is_for_aws => {
-            let encryption_key = vault.sealing_key().await.map_err(refused)?;
+            let encryption_key = vault.sealing_key().await.map_err(map_catalog_error)?;
             let encrypted = SecretCipher::new(&encryption_key)
                 .and_then(|cipher| cipher.encrypt(&encryption_context(&name), secret.reveal()))
                 .ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))?;

@@ -75,7 +75,7 @@ pub(super) fn create_local_admin_token(data_dir: &Path) -> (String, PathBuf) {
 /// Creates the initial administrator.
 pub(super) struct FirstUser {
     /// File that receives the password instead of the log.
-    pub file: Option<PathBuf>,
+    pub password_file: Option<PathBuf>,
 }
 
 impl FirstUser {
@@ -115,7 +115,7 @@ impl FirstUser {
     }
 
     fn report_password(&self, password: &str) {
-        let Some(path) = &self.file else {
+        let Some(path) = &self.password_file else {
             tracing::warn!(
                 user = ADMIN,
                 password,
@@ -202,8 +202,8 @@ impl UserService {
         let mut is_admin = false;
         self.catalog.read(&mut |catalog| {
             let mut users = catalog.list(Kind::User, None);
-            is_admin =
-                users.any(|(_, user)| User::from_resource(user).password.as_deref() == Some(hash));
+            is_admin = users
+                .any(|(_, user)| User::from_resource(user).password_hash.as_deref() == Some(hash));
         });
         is_admin
     }
@@ -221,7 +221,7 @@ fn local_change(kind: Kind, name: &str, verb: Verb) -> Change {
         name: Name::parse(name).expect("built-in names are valid"),
         verb,
         conditions: Conditions::default(),
-        by: LOCAL_PRINCIPAL.to_owned(),
+        caller: LOCAL_PRINCIPAL.to_owned(),
     }
 }
 
@@ -246,7 +246,7 @@ pub async fn bootstrap(
     is_standalone: bool,
 ) -> AbortOnDropHandle<()> {
     let first_user = FirstUser {
-        file: settings.admin_password_file.clone(),
+        password_file: settings.admin_password_file.clone(),
     };
     let credentials_file = settings.aws_credentials_file.clone();
     let ca_file = settings.ca_file.clone();

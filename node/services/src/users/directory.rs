@@ -102,7 +102,7 @@ pub(super) struct DirectorySnapshot {
     /// The catalog that it was read from.
     source: Catalog,
     /// Roles, and the groups that they may reference.
-    roles: Catalog,
+    role_catalog: Catalog,
     pub(super) users: SharedMap<Name, CachedUser>,
     pub(super) tokens: SharedMap<Name, Arc<CachedToken>>,
     pub(super) sessions: SharedMap<Name, Arc<CachedSession>>,
@@ -185,7 +185,7 @@ impl DirectorySnapshot {
             next.add_token(
                 &name,
                 token,
-                &next.roles.clone(),
+                &next.role_catalog.clone(),
                 last_use.unwrap_or_default(),
             );
         }
@@ -205,7 +205,7 @@ impl DirectorySnapshot {
         for (kind, names) in [(Kind::Role, roles), (Kind::Site, sites)] {
             for name in names {
                 let resource = self.source.get(kind, name);
-                self.roles.put(
+                self.role_catalog.put(
                     kind,
                     name,
                     resource.map(|resource| resource.as_ref().clone()),
@@ -214,7 +214,7 @@ impl DirectorySnapshot {
         }
         for name in groups {
             let resource = self.source.dynamic_groups().get(name);
-            self.roles.put(
+            self.role_catalog.put(
                 Kind::Group,
                 name,
                 resource.map(|resource| resource.as_ref().clone()),
@@ -248,7 +248,7 @@ impl DirectorySnapshot {
             secrets.extend(
                 previous
                     .get(Kind::Token, name)
-                    .and_then(|token| Token::from_resource(token)?.secret),
+                    .and_then(|token| Token::from_resource(token)?.secret_hash),
             );
         }
 
@@ -257,7 +257,7 @@ impl DirectorySnapshot {
             .filter_map(|name| self.sessions.set(name, None))
         {
             secrets.extend(
-                [&cached.session.previous, &cached.session.secret]
+                [&cached.session.previous_hash, &cached.session.secret_hash]
                     .into_iter()
                     .flatten()
                     .cloned(),
@@ -279,10 +279,12 @@ impl DirectorySnapshot {
         let user = User::from_resource(resource);
         let permissions = permissions_by_roles
             .entry(user.roles)
-            .or_insert_with_key(|roles| Arc::new(Permissions::from_roles(&self.roles, roles)));
+            .or_insert_with_key(|roles| {
+                Arc::new(Permissions::from_roles(&self.role_catalog, roles))
+            });
         let cached = CachedUser {
             permissions: Arc::clone(permissions),
-            password_hash: user.password.map(Arc::from),
+            password_hash: user.password_hash.map(Arc::from),
             uses_sso: user.identity.is_some(),
         };
 
@@ -293,7 +295,13 @@ impl DirectorySnapshot {
         self.users.set(name, (!user.is_disabled).then_some(cached));
     }
 
-    fn add_token(&mut self, name: &Name, resource: &Resource, roles: &Catalog, last_use: LastUse) {
+    fn add_token(
+        &mut self,
+        name: &Name,
+        resource: &Resource,
+        role_catalog: &Catalog,
+        last_use: LastUse,
+    ) {
         let Some(token) = Token::from_resource(resource) else {
             return;
         };
@@ -303,12 +311,12 @@ impl DirectorySnapshot {
 
         let mut permissions = Arc::clone(&owner.permissions);
         if !token.roles.is_empty() {
-            let scope = Permissions::from_roles(roles, &token.roles);
+            let scope = Permissions::from_roles(role_catalog, &token.roles);
             permissions = Arc::new(permissions.as_ref().clone().intersection(scope));
         }
         if let Some(devices) = &token.devices {
             // Fail closed if the query no longer parses.
-            let scope = roles.selector(devices);
+            let scope = role_catalog.selector(devices);
             let scope = scope.map_or_else(
                 |_| Permissions::none(),
                 |selector| Permissions::all().scoped_to(&selector),
@@ -331,7 +339,7 @@ impl DirectorySnapshot {
                 .map(String::into_boxed_str),
         });
 
-        if let Some(hash) = token.secret.as_deref().and_then(parse_hex_digest) {
+        if let Some(hash) = token.secret_hash.as_deref().and_then(parse_hex_digest) {
             self.credentials
                 .set(&hash, Some(CachedCredential::Token(Arc::clone(&cached))));
         }
@@ -346,7 +354,10 @@ impl DirectorySnapshot {
             return;
         };
 
-        let secrets = [(&session.previous, true), (&session.secret, false)];
+        let secrets = [
+            (&session.previous_hash, true),
+            (&session.secret_hash, false),
+        ];
         let secrets =
             secrets.map(|(text, is_old)| (text.as_deref().and_then(parse_hex_digest), is_old));
         let cached = Arc::new(CachedSession {

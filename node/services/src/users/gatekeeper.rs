@@ -201,11 +201,11 @@ pub enum AuthenticationError {
     #[error("too many failed attempts; wait {} s", .0.as_secs().max(1))]
     Throttled(Duration),
     /// The identity provider authenticated the user, but the user may not log in.
-    #[error("{who}: {why}")]
+    #[error("{user}: {reason}")]
     LoginForbidden {
         /// The user name that the login would have had.
-        who: String,
-        why: Cow<'static, str>,
+        user: String,
+        reason: Cow<'static, str>,
     },
     /// The identity provider is unreachable or sent an invalid response.
     #[error("{0}; login with a password still works")]

@@ -70,7 +70,7 @@ impl UsedLinks {
 }
 
 impl UserService {
-    pub(super) async fn follow_link(
+    pub(super) async fn redeem_login_link(
         &self,
         login: LinkLogin,
     ) -> Result<NewSession, AuthenticationError> {
@@ -80,7 +80,7 @@ impl UserService {
         let code = login.code.reveal();
 
         // Check before consuming the link: a new cluster may not have its first user yet.
-        if let Some((user, _)) = verify(&self.key, code) {
+        if let Some((user, _)) = verify(&self.machine_key_hash, code) {
             let latest = self.catalog.catch_up().await?;
             self.directory.wait_for_revision(latest).await;
             let snapshot = self.directory.snapshot();
@@ -90,7 +90,9 @@ impl UserService {
             }
         }
 
-        let user = self.used_links.redeem(&self.key, code, self.clock.wall());
+        let user = self
+            .used_links
+            .redeem(&self.machine_key_hash, code, self.clock.wall());
         self.open_session(
             user.map_err(unauthenticated)?,
             login.address,

@@ -87,11 +87,11 @@ pub struct UserService {
     passwords: Arc<PasswordChecker>,
     clock: Arc<dyn Clock>,
     directory: Arc<Directory>,
-    local: Principal,
+    local_anonymous: Principal,
     /// Principal of the local admin token.
     local_admin: Principal,
-    key: Digest,
-    key_file: PathBuf,
+    machine_key_hash: Digest,
+    machine_key_file: PathBuf,
     used_links: UsedLinks,
     /// The identity provider, if configured.
     oidc: Option<Oidc>,
@@ -108,14 +108,20 @@ impl UserService {
         catalog: &CatalogService,
         freshness: &Arc<Freshness>,
     ) -> Self {
-        let (key, key_file) = create_local_admin_token(&settings.data_dir);
+        let (machine_key, machine_key_file) = create_local_admin_token(&settings.data_dir);
         let catalog_access = Arc::clone(&catalog.store) as Arc<dyn CatalogAccess>;
         let passwords = Arc::clone(&catalog.password_checker);
         let clock = Arc::clone(&catalog.clock);
-        Self::start(catalog_access, passwords, clock, &key, key_file)
-            .with_vault(Arc::clone(&catalog.store) as Arc<dyn Vault>)
-            .with_freshness(freshness)
-            .with_provider(settings.oidc.clone().map(Oidc::new))
+        Self::start(
+            catalog_access,
+            passwords,
+            clock,
+            &machine_key,
+            machine_key_file,
+        )
+        .with_vault(Arc::clone(&catalog.store) as Arc<dyn Vault>)
+        .with_freshness(freshness)
+        .with_provider(settings.oidc.clone().map(Oidc::new))
     }
 
     /// Starts watching the catalog. `key` is the local admin token, which has all permissions and
@@ -124,8 +130,8 @@ impl UserService {
         catalog: Arc<dyn CatalogAccess>,
         passwords: Arc<PasswordChecker>,
         clock: Arc<dyn Clock>,
-        key: &str,
-        key_file: PathBuf,
+        machine_key: &str,
+        machine_key_file: PathBuf,
     ) -> Self {
         let directory = Arc::new(Directory::default());
         let mut revision_watch = catalog.watch();
@@ -160,10 +166,10 @@ impl UserService {
             passwords,
             clock,
             directory,
-            local: local_principal(Permissions::local_anonymous()),
+            local_anonymous: local_principal(Permissions::local_anonymous()),
             local_admin: local_principal(Permissions::all()),
-            key: hash_secret(key),
-            key_file,
+            machine_key_hash: hash_secret(machine_key),
+            machine_key_file,
             used_links: UsedLinks::default(),
             oidc: None,
             vault: None,
@@ -183,7 +189,7 @@ impl UserService {
 
     /// Accepts tokens and sessions only while the catalog is current.
     pub(crate) fn with_freshness(mut self, freshness: &Arc<Freshness>) -> Self {
-        freshness.include(Source::Catalog, self.directory.revision());
+        freshness.track_revision(Source::Catalog, self.directory.revision());
         self.freshness = Arc::clone(freshness);
         self
     }

@@ -33,7 +33,7 @@ impl From<Busy> for PasswordError {
 /// Verifies and hashes all passwords on a node.
 #[derive(Debug)]
 pub struct PasswordChecker {
-    hashes: HashPool,
+    hash_pool: HashPool,
     throttle: Mutex<LoginThrottle>,
     started_at: Instant,
 }
@@ -41,7 +41,7 @@ pub struct PasswordChecker {
 impl Default for PasswordChecker {
     fn default() -> Self {
         Self {
-            hashes: HashPool::new(),
+            hash_pool: HashPool::new(),
             throttle: Mutex::default(),
             started_at: Instant::now(),
         }
@@ -62,7 +62,7 @@ impl PasswordChecker {
         self.check_throttle(&login_key)?;
         // Recheck the throttle: other attempts may have failed while this one was queued.
         let is_correct = self
-            .hashes
+            .hash_pool
             .verify(hash, password, || self.check_throttle(&login_key));
         if is_correct.await? {
             self.throttle.lock().record_success(&login_key);
@@ -75,7 +75,7 @@ impl PasswordChecker {
     }
 
     pub(crate) fn hashes(&self) -> &HashPool {
-        &self.hashes
+        &self.hash_pool
     }
 
     fn now(&self) -> Tick {

@@ -95,7 +95,7 @@ async fn hash_password(
 
     // Setting the same password is a no-op, so sessions survive.
     let current = read_stored(catalog, Kind::User, name, |user| {
-        User::from_resource(user).password
+        User::from_resource(user).password_hash
     })
     .flatten();
     let busy = |_| Refused::Busy("too many passwords are being checked; try again");
@@ -127,7 +127,7 @@ fn generate_token_secret(
 ) -> Option<Secret> {
     let has_secret = || {
         let token = read_stored(catalog, Kind::Token, name, Token::from_resource).flatten();
-        token.is_some_and(|token| token.secret.is_some())
+        token.is_some_and(|token| token.secret_hash.is_some())
     };
     if fields.get("secret") != Some(&Json::Null) && has_secret() {
         return None;

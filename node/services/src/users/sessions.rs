@@ -44,16 +44,16 @@ const BUSY_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl Gatekeeper for UserService {
     fn local(&self) -> Principal {
-        self.local.clone()
+        self.local_anonymous.clone()
     }
 
     fn key_file(&self) -> Option<&Path> {
-        Some(&self.key_file)
+        Some(&self.machine_key_file)
     }
 
     fn token(&self, secret: &str) -> Result<Principal, AuthenticationError> {
         match secret::parse_purpose(secret) {
-            Some(Purpose::Machine) if hash_secret(secret) == self.key => {
+            Some(Purpose::Machine) if hash_secret(secret) == self.machine_key_hash => {
                 return Ok(self.local_admin.clone());
             },
             Some(Purpose::Machine) => {
@@ -141,7 +141,7 @@ impl Gatekeeper for UserService {
             self.catch_up().await?;
             let user = Name::parse(&login.name).ok();
             let user = user.filter(|user| self.directory.snapshot().users.get(user).is_some());
-            let password_hash = user.as_ref().and_then(|user| self.password_of(user));
+            let password_hash = user.as_ref().and_then(|user| self.password_hash_of(user));
             self.check_password(&login.name, login.password, login.address)
                 .await?;
 
@@ -153,7 +153,7 @@ impl Gatekeeper for UserService {
             // A password change ends all sessions, but misses one that is created concurrently with
             // the old password.
             self.catch_up().await?;
-            if self.password_of(&user) != password_hash {
+            if self.password_hash_of(&user) != password_hash {
                 if let AuthMethod::Session(id) = &new_session.session.principal.auth_method {
                     self.end_session(id).await?;
                 }
@@ -167,7 +167,7 @@ impl Gatekeeper for UserService {
         &self,
         login: LinkLogin,
     ) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
-        Box::pin(self.follow_link(login))
+        Box::pin(self.redeem_login_link(login))
     }
 
     fn has_provider(&self) -> bool {
@@ -185,7 +185,7 @@ impl Gatekeeper for UserService {
         &self,
         callback: Callback,
     ) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
-        Box::pin(self.sign_on(callback))
+        Box::pin(self.login_with_sso(callback))
     }
 
     fn rotate<'a>(
@@ -224,7 +224,7 @@ impl Gatekeeper for UserService {
                 id: id.clone(),
                 user: cached.session.user.clone(),
                 address: cached.session.address,
-                user_agent: cached.session.agent.clone(),
+                user_agent: cached.session.user_agent.clone(),
                 created_at: cached.session.created_at,
                 expires_at: cached.session.expires_at,
             })
@@ -310,7 +310,7 @@ impl UserService {
         }
     }
 
-    fn password_of(&self, user: &Name) -> Option<Arc<str>> {
+    fn password_hash_of(&self, user: &Name) -> Option<Arc<str>> {
         let snapshot = self.directory.snapshot();
         snapshot.users.get(user)?.password_hash.clone()
     }
@@ -349,11 +349,11 @@ impl UserService {
 
         let session = Stored {
             user,
-            secret: None,
-            previous: None,
+            secret_hash: None,
+            previous_hash: None,
             csrf: random_alphanumeric(ID_CHARACTERS),
             address: Some(address.to_canonical()),
-            agent: Some(user_agent).filter(|user_agent| !user_agent.trim().is_empty()),
+            user_agent: Some(user_agent).filter(|user_agent| !user_agent.trim().is_empty()),
             created_at: now,
             expires_at: now,
         };
@@ -372,7 +372,9 @@ impl UserService {
     ) -> Result<NewSession, AuthenticationError> {
         let secret = new_secret(Purpose::Session);
         let now = self.clock.wall();
-        session.previous = session.secret.replace(hex::encode(hash_secret(&secret)));
+        session.previous_hash = session
+            .secret_hash
+            .replace(hex::encode(hash_secret(&secret)));
 
         let snapshot = self.directory.snapshot();
         let cached_user = snapshot.users.get(&session.user);
@@ -390,7 +392,7 @@ impl UserService {
             Some(_) => Verb::Replace(session.spec()),
         };
         let mut change = change(Kind::Session, &name, verb, user.as_str());
-        change.conditions.matches = revision.map(|revision| RevisionMatch::OneOf(vec![revision]));
+        change.conditions.if_match = revision.map(|revision| RevisionMatch::OneOf(vec![revision]));
         let outcome: Outcome = self.change(change).await?;
 
         let snapshot = self.directory.snapshot();
@@ -433,7 +435,7 @@ pub(super) fn change(kind: Kind, name: &Name, verb: Verb, author: &str) -> Chang
         name: name.clone(),
         verb,
         conditions: Conditions::default(),
-        by: author.to_owned(),
+        caller: author.to_owned(),
     }
 }
 

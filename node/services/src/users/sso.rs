@@ -22,7 +22,7 @@ impl UserService {
     }
 
     /// Handles the provider's callback and creates a session.
-    pub(super) async fn sign_on(
+    pub(super) async fn login_with_sso(
         &self,
         callback: Callback,
     ) -> Result<NewSession, AuthenticationError> {
@@ -53,8 +53,8 @@ impl UserService {
             let user_name = user_name.to_string();
             let reason = reason.into();
             Err(AuthenticationError::LoginForbidden {
-                who: user_name,
-                why: reason,
+                user: user_name,
+                reason,
             })
         };
         if user.roles.is_empty() {

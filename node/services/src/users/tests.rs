@@ -162,7 +162,7 @@ impl Fixture {
             name: name(of),
             verb,
             conditions: Conditions::default(),
-            by: "test".to_owned(),
+            caller: "test".to_owned(),
         };
         let now = self.clock.wall();
         let mut prepared =
@@ -494,7 +494,7 @@ async fn first_user_is_created_once_with_a_private_password_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("admin-password");
     let first = || FirstUser {
-        file: Some(file.clone()),
+        password_file: Some(file.clone()),
     };
     // Two nodes of a cluster start at once.
     let people = || Arc::clone(&house.people);
@@ -550,7 +550,7 @@ async fn new_cluster_imports_the_local_ca_beside_a_manufacturer_ca() {
         name: name("maker"),
         verb: Verb::Create(spec),
         conditions: Conditions::default(),
-        by: "anna".to_owned(),
+        caller: "anna".to_owned(),
     };
     house.shelf.decide(&brought).unwrap();
     let folder = tempfile::tempdir().unwrap();

@@ -66,7 +66,7 @@ pub(super) enum Client {
 
 pub(super) struct Events {
     address: Address,
-    source: EventLoop,
+    event_loop: EventLoop,
     /// The broker has rejected or closed the connection.
     is_rejected: bool,
 }
@@ -88,14 +88,14 @@ pub(super) enum Event {
 
 impl Options<'_> {
     pub(super) async fn connect(self) -> Result<Link, ConnectError> {
-        let (client, source) = match self.target.version {
+        let (client, event_loop) = match self.target.version {
             MqttVersion::V311 => self.client_v311(),
             MqttVersion::V5 => self.client_v5(),
         };
         let address = self.target.address.clone();
         let mut events = Events {
             address,
-            source,
+            event_loop,
             is_rejected: false,
         };
 
@@ -265,7 +265,7 @@ impl Client {
 impl Events {
     pub(super) async fn poll(&mut self) -> Result<Event, String> {
         let address = &self.address;
-        match &mut self.source {
+        match &mut self.event_loop {
             EventLoop::V311(events) => match Box::pin(events.poll()).await {
                 Ok(event) => Ok(Event::from_v311(event)),
                 Err(rumqttc::ConnectionError::ConnectionRefused(code)) => {

@@ -78,19 +78,19 @@ pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
 
         let received_before = queue.stats.status().received;
         tokio::select! {
-            () = wait_for_role(false) => queue.stats.succeeded(Direction::In),
-            Err(why) = Box::pin(session(sink, queue)) => {
+            () = wait_for_role(false) => queue.stats.record_success(Direction::In),
+            Err(reason) = Box::pin(run_session(sink, queue)) => {
                 if queue.stats.status().received > received_before {
                     failures = 0;
                 }
                 // The devices behind the bridge go offline only if the reconnect fails too.
                 let was_receiving = queue.stats.is_receiving() == Some(true);
                 queue.stats.set_receiving((!was_receiving).then_some(false));
-                queue.stats.failed(Direction::In, &why);
+                queue.stats.record_failure(Direction::In, &reason);
                 sleep(BACKOFF.delay(failures, mix(seed, failures.into()))).await;
                 failures = failures.saturating_add(1);
                 if !queue.host.runs_inbound_bridges() {
-                    queue.stats.succeeded(Direction::In);
+                    queue.stats.record_success(Direction::In);
                 }
             },
         }
@@ -101,22 +101,22 @@ pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
 struct Session<'a> {
     queue: &'a Queue,
     target: &'a Bridge,
-    cluster: &'a str,
+    cluster_name: &'a str,
     filters: &'a [Filter],
     added_filters: Vec<Filter>,
     /// The position of `filters` in `groups`.
     index: usize,
-    groups: &'a [Vec<Filter>],
+    filter_groups: &'a [Vec<Filter>],
     /// Ends with `groups`.
     history: &'a FilterHistory,
     history_key: &'a str,
     /// Signaled if this connection gets the bridge's last SUBACK.
     all_subscribed: Notify,
     /// The number of the bridge's connections that wait for their SUBACK.
-    unconfirmed: &'a AtomicUsize,
+    pending_subacks: &'a AtomicUsize,
     /// The filters of all connections that the broker rejected.
-    rejected: &'a parking_lot::Mutex<Vec<Filter>>,
-    first: &'a FirstConnection,
+    rejected_filters: &'a parking_lot::Mutex<Vec<Filter>>,
+    first_connection: &'a FirstConnection,
     publisher: Option<ClientId>,
     client: Client,
     /// The mutexes are FIFO, which preserves the order within a lane.
@@ -132,18 +132,18 @@ struct FirstConnection {
     is_evicted: AtomicBool,
 }
 
-async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
-    let first = FirstConnection {
+async fn run_session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
+    let first_connection = FirstConnection {
         is_confirmed: watch::channel(false).0,
         has_siblings: AtomicBool::new(false),
         is_evicted: AtomicBool::new(false),
     };
-    let Err(error) = Box::pin(run_connections(name, queue, &first)).await;
-    if !first.is_evicted.load(Ordering::Relaxed) {
+    let Err(error) = Box::pin(run_connections(name, queue, &first_connection)).await;
+    if !first_connection.is_evicted.load(Ordering::Relaxed) {
         return Err(error);
     }
     report_shared_connection(queue, &error);
-    Box::pin(run_connections(name, queue, &first)).await
+    Box::pin(run_connections(name, queue, &first_connection)).await
 }
 
 fn report_shared_connection(queue: &Queue, reason: &str) {
@@ -156,10 +156,10 @@ fn report_shared_connection(queue: &Queue, reason: &str) {
 fn plan_connections(
     target: &Bridge,
     history: &FilterHistory,
-    first: &FirstConnection,
+    first_connection: &FirstConnection,
 ) -> Vec<Vec<Filter>> {
     let mut groups = subscription_groups(&target.inbound);
-    if first.is_evicted.load(Ordering::Relaxed) {
+    if first_connection.is_evicted.load(Ordering::Relaxed) {
         return vec![groups.concat()];
     }
     let previous_count = history.connections();
@@ -170,9 +170,12 @@ fn plan_connections(
 async fn run_connections(
     name: &Name,
     queue: &Queue,
-    first: &FirstConnection,
+    first_connection: &FirstConnection,
 ) -> Result<Infallible, String> {
-    let DecryptedSink { sink, cluster } = queue.host.open(name.clone()).await?;
+    let DecryptedSink {
+        sink,
+        cluster_name: cluster,
+    } = queue.host.open(name.clone()).await?;
     let Target::Mqtt(target) = sink.target else {
         return Err("the sink is no longer a bridge".to_owned());
     };
@@ -193,11 +196,11 @@ async fn run_connections(
     }
     let history_key = format!("bridge/{name}");
     let mut history = load_filters(queue, &history_key).await;
-    let mut groups = plan_connections(&target, &history, first);
+    let mut filter_groups = plan_connections(&target, &history, first_connection);
 
     let link = connect("in".to_owned()).await?;
     let mut links = vec![link];
-    while links.len() < groups.len() {
+    while links.len() < filter_groups.len() {
         let role = format!("in-{}", links.len() + 1);
         match connect(role).await {
             Ok(link) => links.push(link),
@@ -205,33 +208,40 @@ async fn run_connections(
             // The broker may allow only one client ID. Duplicates are better than no messages.
             Err(ConnectError::Rejected(reason)) => {
                 report_shared_connection(queue, &reason);
-                let shared = groups.split_off(links.len() - 1).concat();
-                groups.push(shared);
+                let shared = filter_groups.split_off(links.len() - 1).concat();
+                filter_groups.push(shared);
             },
         }
     }
-    first.has_siblings.store(links.len() > 1, Ordering::Relaxed);
-    let added = history.added_filters(&groups);
-    history.push(groups.clone());
+    first_connection
+        .has_siblings
+        .store(links.len() > 1, Ordering::Relaxed);
+    let added = history.added_filters(&filter_groups);
+    history.push(filter_groups.clone());
 
-    let unconfirmed = AtomicUsize::new(groups.iter().filter(|group| !group.is_empty()).count());
-    let rejected = parking_lot::Mutex::default();
+    let pending_subacks = AtomicUsize::new(
+        filter_groups
+            .iter()
+            .filter(|group| !group.is_empty())
+            .count(),
+    );
+    let rejected_filters = parking_lot::Mutex::default();
     let mut sessions = Vec::new();
-    for (index, (link, filters)) in links.into_iter().zip(&groups).enumerate() {
+    for (index, (link, filters)) in links.into_iter().zip(&filter_groups).enumerate() {
         let session = Session {
             queue,
             target: &target,
-            cluster: &cluster,
+            cluster_name: &cluster,
             filters,
             added_filters: added.get(index).cloned().unwrap_or_default(),
             index,
-            groups: &groups,
+            filter_groups: &filter_groups,
             history: &history,
             history_key: &history_key,
             all_subscribed: Notify::new(),
-            unconfirmed: &unconfirmed,
-            rejected: &rejected,
-            first,
+            pending_subacks: &pending_subacks,
+            rejected_filters: &rejected_filters,
+            first_connection,
             publisher: ClientId::parse(&format!("{PUBLISHER_PREFIX}{}", truncate_name(name))).ok(),
             client: link.client,
             lanes: (0..LANES).map(|_| Mutex::default()).collect(),
@@ -269,7 +279,7 @@ impl Session<'_> {
     async fn run(self, events: Events) -> Result<Infallible, String> {
         // Until the first SUBACK, this connection may have taken over the first one's session.
         if self.index > 0 {
-            let mut confirmed = self.first.is_confirmed.subscribe();
+            let mut confirmed = self.first_connection.is_confirmed.subscribe();
             confirmed
                 .wait_for(|is_confirmed| *is_confirmed)
                 .await
@@ -303,9 +313,11 @@ impl Session<'_> {
         retained.added_filters.clone_from(&self.added_filters);
         loop {
             let event = events.poll().await.inspect_err(|_| {
-                let first = self.first;
-                if first.has_siblings.load(Ordering::Relaxed) && !*first.is_confirmed.borrow() {
-                    first.is_evicted.store(true, Ordering::Relaxed);
+                let first_connection = self.first_connection;
+                if first_connection.has_siblings.load(Ordering::Relaxed)
+                    && !*first_connection.is_confirmed.borrow()
+                {
+                    first_connection.is_evicted.store(true, Ordering::Relaxed);
                 }
             })?;
 
@@ -327,10 +339,10 @@ impl Session<'_> {
                     .await
                     .map_err(|error| error.to_string())?;
             } else if let Event::Subscribed(codes) = event {
-                self.first.is_confirmed.send_replace(true);
-                self.subscribed(&codes);
+                self.first_connection.is_confirmed.send_replace(true);
+                self.on_suback(&codes);
                 retained.is_subscribed = true;
-                if self.unconfirmed.load(Ordering::Relaxed) == 0 {
+                if self.pending_subacks.load(Ordering::Relaxed) == 0 {
                     self.all_subscribed.notify_one();
                 }
             }
@@ -342,7 +354,7 @@ impl Session<'_> {
         if packet.payload.len() > PACKET_BYTES_MAX as usize {
             packet.topic = Bytes::new();
             packet.payload = Bytes::new();
-            self.queue.stats.lost(LossReason::InboundRefused, 1);
+            self.queue.stats.record_lost(LossReason::InboundRefused, 1);
             self.queue
                 .stats
                 .record_error("an inbound message is larger than 1 MiB");
@@ -352,38 +364,44 @@ impl Session<'_> {
     fn is_duplicate(&self, packet: &Publish) -> bool {
         let topic = str::from_utf8(&packet.topic).unwrap_or_default();
         self.history
-            .is_duplicate(self.index, topic, &self.rejected.lock())
+            .is_duplicate(self.index, topic, &self.rejected_filters.lock())
     }
 
     fn granted_filters(&self) -> Vec<Vec<Filter>> {
-        let mut groups = self.groups.to_vec();
+        let mut groups = self.filter_groups.to_vec();
         for group in &mut groups {
-            group.retain(|filter| !self.rejected.lock().contains(filter));
+            group.retain(|filter| !self.rejected_filters.lock().contains(filter));
         }
         groups
     }
 
     /// Handles the SUBACK. Granted filters keep working if another one is rejected.
-    fn subscribed(&self, codes: &[SubscribeReasonCode]) {
+    fn on_suback(&self, codes: &[SubscribeReasonCode]) {
         let address = &self.target.address;
-        let mut rejected = self.rejected.lock();
+        let mut rejected_filters = self.rejected_filters.lock();
         for (filter, code) in self.filters.iter().zip(codes) {
-            if !matches!(code, SubscribeReasonCode::Success(_)) && !rejected.contains(filter) {
-                rejected.push(filter.clone());
+            if !matches!(code, SubscribeReasonCode::Success(_))
+                && !rejected_filters.contains(filter)
+            {
+                rejected_filters.push(filter.clone());
                 let filter = filter.as_str();
                 let reason = format!("{address} refuses the subscription to `{filter}`: {code:?}");
-                self.queue.stats.failed(Direction::In, &reason);
+                self.queue.stats.record_failure(Direction::In, &reason);
             }
         }
 
-        let is_last = self.unconfirmed.fetch_sub(1, Ordering::Relaxed) == 1;
-        if self.filters.iter().any(|filter| !rejected.contains(filter)) {
+        let is_last = self.pending_subacks.fetch_sub(1, Ordering::Relaxed) == 1;
+        if self
+            .filters
+            .iter()
+            .any(|filter| !rejected_filters.contains(filter))
+        {
             self.queue.stats.set_receiving(Some(true));
         } else if is_last && self.queue.stats.is_receiving().is_none() {
             self.queue.stats.set_receiving(Some(false));
         }
-        if is_last && rejected.is_empty() {
-            self.queue.stats.succeeded(Direction::In);
+        if is_last && rejected_filters.is_empty() {
+            self.queue.stats.record_success(Direction::In);
         }
     }
 
@@ -444,7 +462,7 @@ impl Session<'_> {
         match result {
             Ok(()) => stats.received(),
             Err(BridgePublishError::Refused(reason) | BridgePublishError::Busy(reason)) => {
-                stats.lost(LossReason::InboundRefused, 1);
+                stats.record_lost(LossReason::InboundRefused, 1);
                 stats.record_error(&format!("an inbound message was rejected: {reason}"));
             },
             Err(BridgePublishError::Unavailable(reason)) => {
@@ -460,8 +478,9 @@ impl Session<'_> {
     fn message(&self, packet: &Publish) -> Option<Message> {
         let topic = Mapping::apply(&self.target.inbound, str::from_utf8(&packet.topic).ok()?)?;
         let incoming = packet.properties.clone().unwrap_or_default();
-        let is_ours = |(name, value): &(String, String)| name == VIA && value == self.cluster;
-        if incoming.user_properties.iter().any(is_ours) {
+        let is_via_this_cluster =
+            |(name, value): &(String, String)| name == VIA && value == self.cluster_name;
+        if incoming.user_properties.iter().any(is_via_this_cluster) {
             return None;
         }
 

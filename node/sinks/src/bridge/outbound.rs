@@ -40,11 +40,11 @@ type Window<'a> = VecDeque<(Option<u16>, &'a mut InFlightRecord)>;
 /// The connection of this node.
 pub(crate) struct Outbound {
     target: Bridge,
-    cluster: String,
+    cluster_name: String,
     host: Arc<dyn Host>,
     client: Client,
     events: Events,
-    window: usize,
+    window_size: usize,
     packet_bytes_max: usize,
     can_retain: bool,
 }
@@ -56,14 +56,14 @@ impl Outbound {
         role: &str,
         target: Bridge,
         tls: Option<ClientConfig>,
-        cluster: String,
+        cluster_name: String,
         host: Arc<dyn Host>,
     ) -> Result<Self, String> {
         let role = format!("{role}-{}", host.node().0);
         let options = Options {
             target: &target,
             tls,
-            client_id: client_id(sink, &target, &cluster, &role),
+            client_id: client_id(sink, &target, &cluster_name, &role),
             in_flight_max: WINDOW_MAX,
             is_inbound: false,
         };
@@ -77,17 +77,17 @@ impl Outbound {
         if limits.is_some_and(|limits| limits.max_qos == Some(0)) {
             return Err(format!("{} does not support QoS 1", target.address));
         }
-        let window = limits
+        let window_size = limits
             .and_then(|limits| limits.receive_max)
             .unwrap_or(WINDOW_MAX);
         let bytes_max = limits.and_then(|limits| limits.max_packet_size?.try_into().ok());
         Ok(Self {
             target,
-            cluster,
+            cluster_name,
             host,
             client,
             events,
-            window: window.clamp(1, WINDOW_MAX).into(),
+            window_size: window_size.clamp(1, WINDOW_MAX).into(),
             packet_bytes_max: bytes_max.unwrap_or(usize::MAX),
             can_retain: limits.is_none_or(|limits| limits.retain_available != Some(0)),
         })
@@ -106,7 +106,9 @@ impl Outbound {
         }
 
         let mut forwarded = message.properties.as_deref().cloned().unwrap_or_default();
-        forwarded.user.push((VIA.to_owned(), self.cluster.clone()));
+        forwarded
+            .user
+            .push((VIA.to_owned(), self.cluster_name.clone()));
         if record.id.is_logged() {
             forwarded
                 .user
@@ -187,7 +189,7 @@ impl Outbound {
                 let has_no_failures = |(_, first): &(_, &mut InFlightRecord)| {
                     first.failures == 0 && next.failures == 0
                 };
-                window.len() < self.window && window.front().is_none_or(has_no_failures)
+                window.len() < self.window_size && window.front().is_none_or(has_no_failures)
             }) {
                 if self.enqueue(item)? {
                     window.push_back((None, item));

@@ -65,7 +65,7 @@ fn push(queue: &Arc<Queue>, number: u64, function: &str) {
         .get_or_insert_default()
         .user
         .push(property);
-    queue.push(|out| put_message(out, RecordId { run: 1, number }, &message));
+    queue.push(|out| put_message(out, RecordId { run_id: 1, number }, &message));
 }
 
 /// Empties a spool, and returns the numbers of the delivered records.
@@ -101,7 +101,11 @@ async fn a_throttled_function_blocks_no_other_and_keeps_its_order_after_a_restar
         [9_999]
     );
     assert_eq!(before.stats.status().waiting, 5_000);
-    assert_eq!(before.spooled.lock().start, 0, "the change log keeps them");
+    assert_eq!(
+        before.spooled_range.lock().start,
+        0,
+        "the change log keeps them"
+    );
     assert!(before.backlog().await.unwrap().is_some());
     before.close().await;
 
@@ -110,7 +114,7 @@ async fn a_throttled_function_blocks_no_other_and_keeps_its_order_after_a_restar
     assert!(drain(&after, SpoolId::Waiting, None).await.is_empty());
     let spool = *after.deferred_ids.borrow().first().unwrap();
     assert!(drain(&after, spool, None).await.into_iter().eq(0..=5_000));
-    assert!(after.spooled.lock().is_empty());
+    assert!(after.spooled_range.lock().is_empty());
 
     after.remove_if_empty(spool).await.unwrap();
     push(&after, 5_001, "slow");

@@ -63,7 +63,7 @@ pub(crate) async fn log_in(
     result.map_err(|error| {
         format!(
             "no connection to Postgres at {address}: {}",
-            explain(&error)
+            describe_error(&error)
         )
     })
 }
@@ -104,7 +104,7 @@ impl Database {
             schema::Storage::Partitions => {
                 let partitions =
                     Partitions::find(&self.client, &self.tables, self.queue.host.now());
-                self.partitions = Some(partitions.await.map_err(|error| explain(&error))?);
+                self.partitions = Some(partitions.await.map_err(|error| describe_error(&error))?);
             },
             schema::Storage::Hypertable => {
                 if let Err(reason) = self.tables.set_policies(&self.client, &self.target).await {
@@ -138,7 +138,7 @@ impl Database {
 
         let reason = match Box::pin(maintenance).await {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => explain(&error),
+            Ok(Err(error)) => describe_error(&error),
             Err(_elapsed) => "no answer in time".to_owned(),
         };
         self.queue.stats.record_error(&format!(
@@ -166,8 +166,9 @@ impl Database {
             .retention
             .is_some_and(|retention| now.since(report.at) > retention);
         let ids = self.target.ids.as_ref();
-        let is_unknown = ids
-            .is_some_and(|ids| f2::points(report, topic, item.record.ids.as_ref(), ids).is_empty());
+        let is_unknown = ids.is_some_and(|ids| {
+            f2::points(report, topic, item.record.row_ids.as_ref(), ids).is_empty()
+        });
         (is_expired || is_unknown).then_some(Outcome::Skipped)
     }
 
@@ -185,12 +186,12 @@ impl Database {
                 Err(error)
                     if part.len() == 1 && classify_error(&error) == ErrorClass::DeadLetter =>
                 {
-                    Outcome::Refused(explain(&error))
+                    Outcome::Refused(describe_error(&error))
                 },
                 Err(error)
                     if part.len() == 1 || classify_error(&error) == ErrorClass::RetryLater =>
                 {
-                    let reason = explain(&error);
+                    let reason = describe_error(&error);
                     if let ([item], ErrorClass::Suspect) = (part, classify_error(&error)) {
                         item.record_failure(&reason, ATTEMPTS);
                     }
@@ -282,7 +283,7 @@ fn classify_error(error: &Error) -> ErrorClass {
 
 /// Formats an error for operators. Omits the server's details, which quote rows: permission to view
 /// a sink does not imply permission to view devices.
-fn explain(error: &Error) -> String {
+fn describe_error(error: &Error) -> String {
     match (error.as_db_error(), std::error::Error::source(error)) {
         (Some(db_error), _) => format!("{} ({})", db_error.message(), db_error.code().code()),
         (None, Some(cause)) => format!("{error}: {cause}"),

@@ -23,7 +23,7 @@ pub(super) const fn day(at: Timestamp) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct Partitions {
     /// Earlier days share the catch-all partition.
-    first: u64,
+    first_day: u64,
     days: BTreeSet<u64>,
 }
 
@@ -37,17 +37,17 @@ impl Partitions {
         let mut partitions = Self::default();
         client.batch_execute(&format!("BEGIN; {LOCK}")).await?;
 
-        if let Some(first) = partitions.reload(client, tables).await? {
-            partitions.first = first;
+        if let Some(first_day) = partitions.reload(client, tables).await? {
+            partitions.first_day = first_day;
         } else {
             let default_first = day(now).saturating_sub(DAYS_BACK);
-            partitions.first = partitions
+            partitions.first_day = partitions
                 .days
                 .first()
                 .map_or(default_first, |oldest| default_first.min(*oldest));
             let catch_all = partitions.catch_all_name(tables);
             let table = tables.readings();
-            let end = start(partitions.first);
+            let end = day_start(partitions.first_day);
             let statement = format!(
                 "CREATE TABLE {catch_all} PARTITION OF {table} FOR VALUES FROM (MINVALUE) TO ('{end}')"
             );
@@ -78,24 +78,24 @@ impl Partitions {
             today.saturating_sub(retention.as_secs().div_ceil(DAY_MILLIS / 1000));
         let retained = self.days.split_off(&first_retained_day);
         for day in std::mem::replace(&mut self.days, retained) {
-            let partition = tables.partition(&digits(day));
+            let partition = tables.partition(&day_suffix(day));
             client
                 .batch_execute(&format!("{LOCK}; DROP TABLE IF EXISTS {partition}"))
                 .await?;
         }
 
         let catch_all = self.catch_all_name(tables);
-        let time = tables.time_column();
-        let start = start(first_retained_day);
+        let time_column = tables.time_column();
+        let start = day_start(first_retained_day);
         client
             .batch_execute(&format!(
-                "{LOCK}; DELETE FROM {catch_all} WHERE \"{time}\" < '{start}'"
+                "{LOCK}; DELETE FROM {catch_all} WHERE \"{time_column}\" < '{start}'"
             ))
             .await
     }
 
     fn catch_all_name(&self, tables: &Tables) -> String {
-        tables.partition(&format!("{BEFORE}{}", digits(self.first)))
+        tables.partition(&format!("{BEFORE}{}", day_suffix(self.first_day)))
     }
 
     /// Creates the missing partitions for these days.
@@ -106,14 +106,14 @@ impl Partitions {
         days: BTreeSet<u64>,
     ) -> Result<(), Error> {
         for day in days {
-            if day < self.first || self.days.contains(&day) {
+            if day < self.first_day || self.days.contains(&day) {
                 continue;
             }
 
-            let partition = tables.partition(&digits(day));
+            let partition = tables.partition(&day_suffix(day));
             let table = tables.readings();
-            let from = start(day);
-            let to = start(day + 1);
+            let from = day_start(day);
+            let to = day_start(day + 1);
             // Statements that are sent together are one transaction. `PARTITION OF` would wait for every reader, such as a dump.
             let statements = format!(
                 "{LOCK}; DO $$ BEGIN CREATE TABLE {partition} (LIKE {table} INCLUDING DEFAULTS INCLUDING CONSTRAINTS); \
@@ -134,7 +134,7 @@ impl Partitions {
             .await?;
 
         let prefix = format!("{}_", tables.name);
-        let mut first = None;
+        let mut first_day = None;
         self.days.clear();
         for row in rows {
             let suffix = row
@@ -142,19 +142,19 @@ impl Partitions {
                 .strip_prefix(&prefix)
                 .unwrap_or_default();
             self.days.extend(parse(suffix));
-            first = first.or_else(|| parse(suffix.strip_prefix(BEFORE)?));
+            first_day = first_day.or_else(|| parse(suffix.strip_prefix(BEFORE)?));
         }
-        Ok(first)
+        Ok(first_day)
     }
 }
 
-fn start(day: u64) -> String {
+fn day_start(day: u64) -> String {
     Timestamp::from_millis(day * DAY_MILLIS).rfc3339()
 }
 
 /// Formats a day like `20270131`.
-fn digits(day: u64) -> String {
-    start(day)
+fn day_suffix(day: u64) -> String {
+    day_start(day)
         .chars()
         .filter(char::is_ascii_digit)
         .take(8)
@@ -164,6 +164,6 @@ fn digits(day: u64) -> String {
 fn parse(digits: &str) -> Option<u64> {
     let year = digits.get(..4)?;
     let month = digits.get(4..6)?;
-    let rest = digits.get(6..)?;
-    Timestamp::parse(&format!("{year}-{month}-{rest}T{:02}:00:00Z", 0)).map(day)
+    let day_of_month = digits.get(6..)?;
+    Timestamp::parse(&format!("{year}-{month}-{day_of_month}T{:02}:00:00Z", 0)).map(day)
 }

@@ -84,7 +84,7 @@ impl Database {
             };
 
             if let Some(ids) = &self.target.ids {
-                f2::points(report, topic, record.ids.as_ref(), ids)
+                f2::points(report, topic, record.row_ids.as_ref(), ids)
                     .into_iter()
                     .for_each(add);
             } else if let Some(device) = self.devices.get(report.device.as_str()) {
@@ -105,7 +105,7 @@ impl Database {
 
         let times: Vec<_> = rows
             .keys()
-            .map(|(.., (at, micros))| time(*at) + Duration::from_micros(*micros))
+            .map(|(.., (at, micros))| to_system_time(*at) + Duration::from_micros(*micros))
             .collect();
         let (devices, metrics): (Vec<_>, Vec<_>) = rows.keys().map(|key| (key.0, key.1)).unzip();
         let (values, late): (Vec<f64>, Vec<bool>) = rows.values().copied().unzip();
@@ -147,7 +147,7 @@ impl Database {
         for (report, _, record) in reports {
             if let Some(event) = &report.event {
                 ids.push(record.id.to_string());
-                times.push(time(report.at));
+                times.push(to_system_time(report.at));
                 devices.push(report.device.as_str());
                 streams.push(&report.stream);
                 kinds.push(event.kind.replace('\0', "\u{fffd}"));
@@ -180,7 +180,7 @@ impl Database {
     }
 }
 
-fn time(at: Timestamp) -> SystemTime {
+fn to_system_time(at: Timestamp) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(at.millis())
 }
 

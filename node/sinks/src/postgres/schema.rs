@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio_postgres::{Client, Error, Row, types::Type};
 use umbel_core::sinks::Postgres;
 
-use super::explain;
+use super::describe_error;
 
 /// Takes the advisory lock ("umbel" in ASCII) until the transaction ends. The timeouts end an
 /// abandoned transaction, and keep DDL from waiting long for another query, because inserts queue
@@ -62,7 +62,7 @@ impl Tables {
 
     /// Applies the missing migrations atomically. Needs no `CREATE` privilege if none is missing.
     pub(super) async fn migrate(&self, client: &Client) -> Result<Storage, String> {
-        let to_message = |error| explain(&error);
+        let to_message = |error| describe_error(&error);
         let migrations = if self.is_f2 {
             F2_MIGRATIONS
         } else {
@@ -73,14 +73,17 @@ impl Tables {
             .batch_execute(&format!("BEGIN; {LOCK}"))
             .await
             .map_err(to_message)?;
-        let (version, storage) = match self.stored(client).await.map_err(to_message)? {
+        let (version, storage) = match self.stored_version(client).await.map_err(to_message)? {
             Some(stored) => stored,
             None if !self
                 .table_exists(client, self.name)
                 .await
                 .map_err(to_message)? =>
             {
-                let has_timescale = timescale(client).await.map_err(to_message)?.is_some();
+                let has_timescale = timescale_schema(client)
+                    .await
+                    .map_err(to_message)?
+                    .is_some();
                 (
                     0,
                     if has_timescale {
@@ -111,7 +114,7 @@ impl Tables {
         Ok(storage)
     }
 
-    async fn stored(&self, client: &Client) -> Result<Option<(usize, Storage)>, Error> {
+    async fn stored_version(&self, client: &Client) -> Result<Option<(usize, Storage)>, Error> {
         if !self.table_exists(client, "umbel_migrations").await? {
             return Ok(None);
         }
@@ -155,7 +158,7 @@ impl Tables {
     ) -> Result<(), Error> {
         let schema = &self.schema;
         let name = self.name;
-        let time = self.time_column();
+        let time_column = self.time_column();
         let mut statements = Vec::new();
 
         // `IF NOT EXISTS` needs the privilege to create schemas even if the schema exists.
@@ -176,7 +179,7 @@ impl Tables {
         let partitioning = if is_hypertable {
             String::new()
         } else {
-            format!("PARTITION BY RANGE (\"{time}\")")
+            format!("PARTITION BY RANGE (\"{time_column}\")")
         };
         let render = |migration: &&str| {
             migration
@@ -185,9 +188,9 @@ impl Tables {
         };
         statements.extend(migrations.iter().map(render));
         if is_hypertable && version == 0 {
-            let extension = timescale(client).await?.unwrap_or_default();
+            let extension = timescale_schema(client).await?.unwrap_or_default();
             statements.push(format!(
-                "SELECT {extension}.create_hypertable('{schema}.{name}', '{time}', chunk_time_interval => INTERVAL '1 day')"
+                "SELECT {extension}.create_hypertable('{schema}.{name}', '{time_column}', chunk_time_interval => INTERVAL '1 day')"
             ));
         }
 
@@ -206,7 +209,7 @@ impl Tables {
         client: &Client,
         target: &Postgres,
     ) -> Result<(), String> {
-        let to_message = |error| explain(&error);
+        let to_message = |error| describe_error(&error);
         let schema = &self.schema;
         let name = self.name;
         let table = self.readings();
@@ -228,7 +231,7 @@ impl Tables {
             return Ok(());
         }
 
-        let extension = timescale(client)
+        let extension = timescale_schema(client)
             .await
             .map_err(to_message)?
             .unwrap_or_default();
@@ -246,15 +249,15 @@ impl Tables {
 
         // These settings cannot be repeated once a chunk is compressed.
         if stored.is_empty() {
-            let series = if self.is_f2 {
+            let series_column = if self.is_f2 {
                 "datapoint_id"
             } else {
                 "metric_id"
             };
-            let time = self.time_column();
+            let time_column = self.time_column();
             statements.push(format!(
-                "ALTER TABLE {table} SET (timescaledb.compress, timescaledb.compress_segmentby = 'device_id, {series}', \
-                 timescaledb.compress_orderby = '\"{time}\" DESC')"
+                "ALTER TABLE {table} SET (timescaledb.compress, timescaledb.compress_segmentby = 'device_id, {series_column}', \
+                 timescaledb.compress_orderby = '\"{time_column}\" DESC')"
             ));
         }
         statements.push(policy("compression", Some(compress_after)));
@@ -289,7 +292,7 @@ impl Tables {
 
 /// Returns the quoted schema of `TimescaleDB`, if it is installed. Calls are qualified with it, so
 /// that another user's function with the same name cannot run with our privileges.
-async fn timescale(client: &Client) -> Result<Option<String>, Error> {
+async fn timescale_schema(client: &Client) -> Result<Option<String>, Error> {
     let query = "SELECT quote_ident(nspname) FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace \
                  WHERE extname = 'timescaledb'";
     let row = client.query_typed_opt(query, &[]).await?;

@@ -43,21 +43,21 @@ struct Deferred {
     id: SpoolId,
     spool: Spool,
     /// No record here had a lower number in the main spool.
-    origin: u64,
+    min_main_number: u64,
     checkpoint: Option<Checkpoint>,
 }
 
 /// The `origin` of the records from the number `first`.
 struct Checkpoint {
-    first: u64,
-    origin: u64,
+    first_number: u64,
+    min_main_number: u64,
 }
 
 pub(super) struct DeferredSpools {
     dir: PathBuf,
     /// By the checksum of the destination. Destinations that collide share a spool.
     spools: BTreeMap<u32, Deferred>,
-    opened: u64,
+    last_id: u64,
 }
 
 impl DeferredSpools {
@@ -65,7 +65,7 @@ impl DeferredSpools {
         let mut spools = Self {
             dir: dir.to_owned(),
             spools: BTreeMap::new(),
-            opened: 0,
+            last_id: 0,
         };
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
@@ -84,11 +84,11 @@ impl DeferredSpools {
     }
 
     fn add(&mut self, key: u32) -> io::Result<()> {
-        self.opened += 1;
+        self.last_id += 1;
         let deferred = Deferred {
-            id: SpoolId::Deferred(self.opened),
+            id: SpoolId::Deferred(self.last_id),
             spool: Spool::open(&self.path(key))?,
-            origin: 0,
+            min_main_number: 0,
             checkpoint: None,
         };
         self.spools.insert(key, deferred);
@@ -106,7 +106,7 @@ impl DeferredSpools {
     fn bytes(&self) -> u64 {
         self.spools
             .values()
-            .map(|deferred| deferred.spool.waiting().1)
+            .map(|deferred| deferred.spool.backlog_size().1)
             .sum()
     }
 }
@@ -116,13 +116,16 @@ impl Deferred {
     fn append(
         &mut self,
         frames: &[u8],
-        origin: u64,
+        min_main_number: u64,
         limits: SpoolLimits,
         total_bytes: u64,
     ) -> io::Result<()> {
-        let (count, bytes) = self.spool.waiting();
-        let first = self.spool.first() + count;
-        self.checkpoint.get_or_insert(Checkpoint { first, origin });
+        let (count, bytes) = self.spool.backlog_size();
+        let first_number = self.spool.first() + count;
+        self.checkpoint.get_or_insert(Checkpoint {
+            first_number,
+            min_main_number,
+        });
 
         // One destination must leave room for a short failure of another.
         let share = limits.bytes_max / u64::from(SPOOLS_MAX)
@@ -238,7 +241,7 @@ impl Queue {
             let empty_entry = deferred
                 .spools
                 .iter()
-                .find(|(_, entry)| entry.id == id && entry.spool.waiting().0 == 0);
+                .find(|(_, entry)| entry.id == id && entry.spool.backlog_size().0 == 0);
             let Some((&key, _)) = empty_entry else {
                 return Ok(());
             };
@@ -250,26 +253,29 @@ impl Queue {
 
     /// Publishes the state of the spools. A deferred record still counts as waiting.
     pub(super) fn publish_backlog(&self, spools: &mut Spools) {
-        let (mut count, bytes) = spools.waiting.waiting();
-        let first = spools.waiting.first();
-        let mut record_range = first..first + count;
+        let (mut count, bytes) = spools.waiting.backlog_size();
+        let first_number = spools.waiting.first();
+        let mut record_range = first_number..first_number + count;
         for deferred in spools.deferred.spools.values_mut() {
-            let delivered = deferred.spool.first();
-            if let Some(checkpoint) = deferred.checkpoint.take_if(|next| next.first <= delivered) {
-                deferred.origin = checkpoint.origin;
+            let first_undelivered = deferred.spool.first();
+            if let Some(checkpoint) = deferred
+                .checkpoint
+                .take_if(|next| next.first_number <= first_undelivered)
+            {
+                deferred.min_main_number = checkpoint.min_main_number;
             }
-            let (waiting_count, _) = deferred.spool.waiting();
+            let (waiting_count, _) = deferred.spool.backlog_size();
             if waiting_count > 0 {
-                record_range.start = record_range.start.min(deferred.origin);
+                record_range.start = record_range.start.min(deferred.min_main_number);
                 count += waiting_count;
             }
         }
 
-        *self.spooled.lock() = record_range;
-        self.stats.spooled(
+        *self.spooled_range.lock() = record_range;
+        self.stats.set_backlog(
             count,
             bytes + spools.deferred.bytes(),
-            spools.dead_letters.waiting().0,
+            spools.dead_letters.backlog_size().0,
         );
         let ids = spools.deferred.ids();
         if *self.deferred_ids.borrow() != ids {

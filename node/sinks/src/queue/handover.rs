@@ -49,10 +49,10 @@ impl Queue {
         self.with_spools(move |_, spools, _| {
             let deferred = spools.deferred.ids().into_iter();
             for spool in deferred.chain([SpoolId::Waiting, SpoolId::Dead]) {
-                let oldest = spools.select(spool)?.read(usize::MAX, BATCH_BYTES)?;
-                if !oldest.records.is_empty() {
-                    let records = oldest.records;
-                    let end = oldest.end;
+                let batch = spools.select(spool)?.read(usize::MAX, BATCH_BYTES)?;
+                if !batch.records.is_empty() {
+                    let records = batch.records;
+                    let end = batch.end;
                     return Ok(Some(Backlog {
                         records,
                         are_dead_letters: spool == SpoolId::Dead,

@@ -18,9 +18,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Default)]
 pub(super) struct Flushed {
     /// The length of the part that was accepted.
-    pub(super) accepted: usize,
+    pub(super) accepted_bytes: usize,
     /// The frames after that part.
-    pub(super) rejected: Vec<u8>,
+    pub(super) rejected_frames: Vec<u8>,
 }
 
 /// The consequence of a write that the spool rejects.
@@ -52,7 +52,11 @@ impl Receipt {
         };
         let record = {
             let result = flushed.wait_for(Option::is_some).await;
-            let Ok(Some(Flushed { accepted, rejected })) = result.as_deref() else {
+            let Ok(Some(Flushed {
+                accepted_bytes: accepted,
+                rejected_frames: rejected,
+            })) = result.as_deref()
+            else {
                 return false;
             };
             let start = range.start.checked_sub(*accepted);

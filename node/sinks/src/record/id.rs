@@ -11,7 +11,7 @@ const LOGGED: u64 = 1 << 63;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordId {
     /// Random value, chosen at each node start or by a shard's change log.
-    pub(crate) run: u64,
+    pub(crate) run_id: u64,
     /// Increases within a run.
     pub(crate) number: u64,
 }
@@ -34,7 +34,7 @@ impl RecordId {
 impl From<changes::RecordId> for RecordId {
     fn from(id: changes::RecordId) -> Self {
         Self {
-            run: id.log.0,
+            run_id: id.log.0,
             number: id.offset | LOGGED,
         }
     }
@@ -42,6 +42,6 @@ impl From<changes::RecordId> for RecordId {
 
 impl fmt::Display for RecordId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{}", self.run, self.number & !LOGGED)
+        write!(f, "{:016x}-{}", self.run_id, self.number & !LOGGED)
     }
 }

@@ -79,13 +79,13 @@ impl Sinks {
     pub fn delivery_check(&self, sinks: &[Name]) -> impl Fn() -> bool + Send + Sync + use<> {
         let queues = sinks.iter().filter_map(|sink| self.queue(sink).ok());
         let spool_ends: Vec<_> = queues
-            .map(|queue| (Arc::downgrade(&queue), queue.spooled.lock().end))
+            .map(|queue| (Arc::downgrade(&queue), queue.spooled_range.lock().end))
             .collect();
         move || {
             spool_ends.iter().all(|(queue, end)| {
                 queue
                     .upgrade()
-                    .is_none_or(|queue| queue.spooled.lock().start >= *end)
+                    .is_none_or(|queue| queue.spooled_range.lock().start >= *end)
             })
         }
     }
@@ -93,7 +93,7 @@ impl Sinks {
     /// Counts messages that left the change log before they reached the spool.
     pub fn record_log_loss(&self, sink: &Name, messages: u64) {
         if let Ok(queue) = self.queue(sink) {
-            queue.stats.lost(LossReason::ChangeLogFull, messages);
+            queue.stats.record_lost(LossReason::ChangeLogFull, messages);
         }
     }
 }

@@ -15,8 +15,8 @@ pub(super) const HEADER_BYTES: u64 = HEADER.len() as u64;
 const SEGMENT_SUFFIX: &str = ".seg";
 const CURSOR: &str = "cursor";
 
-pub(super) fn path(dir: &Path, first: u64) -> PathBuf {
-    dir.join(format!("{first:020}{SEGMENT_SUFFIX}"))
+pub(super) fn path(dir: &Path, first_number: u64) -> PathBuf {
+    dir.join(format!("{first_number:020}{SEGMENT_SUFFIX}"))
 }
 
 /// Opens a file with owner-only permissions, because it contains device data.
@@ -33,15 +33,20 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<Segment>> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        let first = name
+        let first_number = name
             .to_str()
             .and_then(|name| name.strip_suffix(SEGMENT_SUFFIX)?.parse().ok());
-        if let Some(first) = first.filter(|first| path(dir, *first) == entry.path()) {
+        if let Some(first_number) =
+            first_number.filter(|first_number| path(dir, *first_number) == entry.path())
+        {
             let bytes = entry.metadata()?.len();
-            segments.push(Segment { first, bytes });
+            segments.push(Segment {
+                first_number,
+                bytes,
+            });
         }
     }
-    segments.sort_unstable_by_key(|segment| segment.first);
+    segments.sort_unstable_by_key(|segment| segment.first_number);
     Ok(segments)
 }
 
@@ -55,8 +60,8 @@ pub(super) struct Head {
 }
 
 /// Opens or creates a segment for appending after its last complete record.
-pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
-    let path = path(dir, first);
+pub(super) fn open_head(dir: &Path, first_number: u64) -> io::Result<Head> {
+    let path = path(dir, first_number);
     let file = open(dir, &path)?;
     let content = fs::read(&path)?;
     let magic = HEADER.split_at(HEADER.len() - 1).0;
@@ -99,15 +104,15 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Reads up to `bytes` at `offset`. Returns fewer if the file is shorter or missing.
-pub(super) fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read(path: &Path, offset: u64, length: u64) -> io::Result<Vec<u8>> {
     use io::{Read as _, Seek as _};
     let mut file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         result => result?,
     };
     file.seek(io::SeekFrom::Start(offset))?;
-    let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default());
-    file.take(bytes).read_to_end(&mut content)?;
+    let mut content = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
+    file.take(length).read_to_end(&mut content)?;
     Ok(content)
 }
 

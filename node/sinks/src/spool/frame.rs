@@ -35,11 +35,11 @@ pub(super) fn take(frames: &[u8]) -> Option<(&[u8], &[u8])> {
 pub(crate) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
     let mut end = 0;
     let mut count = 0;
-    while let Some(next) = frames.get(end..).and_then(length) {
-        if count > 0 && end + next > bytes_max {
+    while let Some(frame_length) = frames.get(end..).and_then(length) {
+        if count > 0 && end + frame_length > bytes_max {
             break;
         }
-        end += next;
+        end += frame_length;
         count += 1;
     }
     let split = frames.split_at_checked(end).filter(|_| count > 0);

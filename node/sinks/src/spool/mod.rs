@@ -47,7 +47,7 @@ pub struct Position {
 
 #[derive(Clone, Copy, Debug)]
 struct Segment {
-    first: u64,
+    first_number: u64,
     bytes: u64,
 }
 
@@ -55,7 +55,7 @@ struct Segment {
 #[derive(Debug)]
 pub struct SpoolBatch {
     /// Number of the first record.
-    pub(crate) first: u64,
+    pub(crate) first_number: u64,
     pub records: Vec<Bytes>,
     /// Position to commit after processing the records.
     pub end: Position,
@@ -73,14 +73,14 @@ pub struct Losses {
 pub struct Spool {
     dir: PathBuf,
     /// Segments before the head. The cursor is always in the oldest segment.
-    closed: VecDeque<Segment>,
+    closed_segments: VecDeque<Segment>,
     head: Segment,
     file: Arc<File>,
     /// Total size of all segments.
     bytes: u64,
     frozen_bytes: Option<u64>,
     /// The number of the next record.
-    next: u64,
+    next_number: u64,
     cursor: Position,
     cursor_file: Cursor,
     unsynced: Vec<Arc<File>>,
@@ -96,21 +96,31 @@ impl Spool {
     /// Opens or creates the spool. Truncates a torn last record.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let (cursor_file, cursor) = Cursor::open(dir)?;
-        let mut closed = VecDeque::from(files::list(dir)?);
-        let first = closed.pop_back().map_or(0, |last| last.first);
-        let head = files::open_head(dir, first)?;
+        let mut closed_segments = VecDeque::from(files::list(dir)?);
+        let first_number = closed_segments
+            .pop_back()
+            .map_or(0, |last| last.first_number);
+        let head = files::open_head(dir, first_number)?;
 
         let mut spool = Self {
             dir: dir.to_owned(),
-            bytes: head.bytes + closed.iter().map(|segment| segment.bytes).sum::<u64>(),
-            cursor: start_of(closed.front().map_or(first, |front| front.first)),
-            closed,
+            bytes: head.bytes
+                + closed_segments
+                    .iter()
+                    .map(|segment| segment.bytes)
+                    .sum::<u64>(),
+            cursor: segment_start(
+                closed_segments
+                    .front()
+                    .map_or(first_number, |front| front.first_number),
+            ),
+            closed_segments,
             head: Segment {
-                first,
+                first_number,
                 bytes: head.bytes,
             },
             file: Arc::new(head.file),
-            next: first + head.records,
+            next_number: first_number + head.records,
             cursor_file,
             frozen_bytes: None,
             unsynced: Vec::new(),
@@ -121,7 +131,7 @@ impl Spool {
         };
 
         let end = Position {
-            number: spool.next,
+            number: spool.next_number,
             offset: spool.head.bytes,
         };
         if let Some(cursor) = cursor {
@@ -141,10 +151,10 @@ impl Spool {
         let mut framed = Vec::new();
         frame::put(&mut framed, |out| out.extend_from_slice(record));
 
-        let next_before = self.next;
+        let next_before = self.next_number;
         self.write(&framed, 1, limit, OverflowPolicy::DropNewest)?;
         self.take_sync()()?;
-        Ok(self.next > next_before)
+        Ok(self.next_number > next_before)
     }
 
     /// Appends [frames](frame::put), so that the files stay within `limit`. What does not fit or cannot be written is counted.
@@ -181,12 +191,12 @@ impl Spool {
 
         while !frames.is_empty() {
             let (chunk, count, rest) = frame::split(frames, WRITE_BYTES);
-            let next_before = self.next;
+            let next_before = self.next_number;
             if let Err(error) = self.write(chunk, count, limit, policy) {
                 self.losses.unwritten += count_all(frames);
                 return Err(error);
             }
-            if self.next == next_before && when_full.is_none() {
+            if self.next_number == next_before && when_full.is_none() {
                 self.losses.overflowed += count_all(rest);
                 break;
             }
@@ -229,7 +239,7 @@ impl Spool {
 
         self.head.bytes += length;
         self.bytes += length;
-        self.next += count;
+        self.next_number += count;
 
         let is_tracked = self
             .unsynced
@@ -245,8 +255,9 @@ impl Spool {
     /// is. Drops undelivered records only with [`OverflowPolicy::DropOldest`].
     pub fn shrink(&mut self, bytes_max: u64, when_full: OverflowPolicy) -> io::Result<bool> {
         while self.bytes > bytes_max {
-            let waiting = self.end_of(0) - self.cursor.number;
-            let is_empty = self.closed.is_empty() && self.next == self.head.first;
+            let waiting = self.segment_end(0) - self.cursor.number;
+            let is_empty =
+                self.closed_segments.is_empty() && self.next_number == self.head.first_number;
             if is_empty || waiting > 0 && when_full == OverflowPolicy::DropNewest {
                 return Ok(false);
             }
@@ -257,7 +268,7 @@ impl Spool {
 
     /// Counts its undelivered records as lost. The spool must not be empty.
     pub(crate) fn drop_oldest_segment(&mut self) -> io::Result<()> {
-        let waiting = self.end_of(0) - self.cursor.number;
+        let waiting = self.segment_end(0) - self.cursor.number;
         self.delete_front()?;
         self.losses.overflowed += waiting;
         Ok(())
@@ -267,10 +278,10 @@ impl Spool {
     pub fn read(&mut self, records_max: usize, bytes_max: u64) -> io::Result<SpoolBatch> {
         loop {
             let oldest = self.read_at(0, self.cursor, records_max, bytes_max)?;
-            if !oldest.records.is_empty() || self.cursor.number == self.next {
+            if !oldest.records.is_empty() || self.cursor.number == self.next_number {
                 return Ok(oldest);
             }
-            let unreadable = self.end_of(0) - self.cursor.number;
+            let unreadable = self.segment_end(0) - self.cursor.number;
             self.delete_front()?;
             self.losses.damaged += unreadable;
         }
@@ -279,14 +290,14 @@ impl Spool {
     /// Reads about `bytes_max` of the oldest records across segments, for inspection only.
     pub(crate) fn peek(&self, records_max: usize, mut bytes_max: u64) -> io::Result<Vec<Bytes>> {
         let mut records = Vec::new();
-        for (index, segment) in self.closed.iter().chain([&self.head]).enumerate() {
+        for (index, segment) in self.closed_segments.iter().chain([&self.head]).enumerate() {
             if records.len() == records_max || bytes_max == 0 {
                 break;
             }
             let from = if index == 0 {
                 self.cursor
             } else {
-                start_of(segment.first)
+                segment_start(segment.first_number)
             };
             let batch = self.read_at(index, from, records_max - records.len(), bytes_max)?;
             bytes_max = bytes_max.saturating_sub(segment.bytes.saturating_sub(from.offset));
@@ -303,9 +314,9 @@ impl Spool {
         records_max: usize,
         bytes_max: u64,
     ) -> io::Result<SpoolBatch> {
-        let segment = self.closed.get(index).unwrap_or(&self.head);
+        let segment = self.closed_segments.get(index).unwrap_or(&self.head);
         let mut end = from;
-        let path = files::path(&self.dir, segment.first);
+        let path = files::path(&self.dir, segment.first_number);
         let mut records = Vec::new();
         let remaining = segment.bytes.saturating_sub(end.offset);
         let mut content = Vec::new();
@@ -319,7 +330,7 @@ impl Spool {
         let content = Bytes::from(content);
         let mut rest = content.as_ref();
         while records.len() < records_max
-            && end.number < self.end_of(index)
+            && end.number < self.segment_end(index)
             && let Some((record, next)) = frame::take(rest)
         {
             records.push(content.slice_ref(record));
@@ -328,7 +339,7 @@ impl Spool {
             rest = next;
         }
         Ok(SpoolBatch {
-            first: from.number,
+            first_number: from.number,
             records,
             end,
         })
@@ -336,7 +347,7 @@ impl Spool {
 
     /// Discards the records before `end`, unless they were already dropped.
     pub fn commit(&mut self, end: Position) -> io::Result<()> {
-        while !self.closed.is_empty() && self.end_of(0) <= end.number {
+        while !self.closed_segments.is_empty() && self.segment_end(0) <= end.number {
             self.delete_front()?;
         }
         if end.number > self.cursor.number {
@@ -347,7 +358,7 @@ impl Spool {
 
     /// Discards all records.
     pub(crate) fn clear(&mut self) -> io::Result<()> {
-        while self.cursor.number < self.next {
+        while self.cursor.number < self.next_number {
             self.delete_front()?;
         }
         Ok(())
@@ -359,10 +370,10 @@ impl Spool {
     }
 
     /// Returns the count and size of the uncommitted records.
-    pub fn waiting(&self) -> (u64, u64) {
-        let headers = self.closed.len() as u64 * HEADER_BYTES;
+    pub fn backlog_size(&self) -> (u64, u64) {
+        let headers = self.closed_segments.len() as u64 * HEADER_BYTES;
         let bytes = self.bytes.saturating_sub(self.cursor.offset + headers);
-        (self.next - self.cursor.number, bytes)
+        (self.next_number - self.cursor.number, bytes)
     }
 
     /// Freezes the size limit at the spool's size on the first call. Later calls lower it to at
@@ -400,24 +411,27 @@ impl Spool {
     }
 
     fn front(&self) -> Segment {
-        self.closed.front().copied().unwrap_or(self.head)
+        self.closed_segments.front().copied().unwrap_or(self.head)
     }
 
     /// Returns the exclusive end of a segment's record numbers.
-    fn end_of(&self, index: usize) -> u64 {
-        if index < self.closed.len() {
-            self.closed.get(index + 1).unwrap_or(&self.head).first
+    fn segment_end(&self, index: usize) -> u64 {
+        if index < self.closed_segments.len() {
+            self.closed_segments
+                .get(index + 1)
+                .unwrap_or(&self.head)
+                .first_number
         } else {
-            self.next
+            self.next_number
         }
     }
 
     /// Starts a new segment. The head must not be empty, or both would have the same name.
     fn rotate(&mut self) -> io::Result<()> {
-        let head = files::open_head(&self.dir, self.next)?;
-        self.closed.push_back(self.head);
+        let head = files::open_head(&self.dir, self.next_number)?;
+        self.closed_segments.push_back(self.head);
         self.head = Segment {
-            first: self.next,
+            first_number: self.next_number,
             bytes: head.bytes,
         };
         self.file = Arc::new(head.file);
@@ -426,21 +440,21 @@ impl Spool {
     }
 
     fn delete_front(&mut self) -> io::Result<()> {
-        if self.closed.is_empty() {
+        if self.closed_segments.is_empty() {
             self.rotate()?;
         }
         let front = self.front();
-        files::remove(&files::path(&self.dir, front.first))?;
-        self.closed.pop_front();
+        files::remove(&files::path(&self.dir, front.first_number))?;
+        self.closed_segments.pop_front();
         self.bytes -= front.bytes;
-        self.cursor = start_of(self.front().first);
+        self.cursor = segment_start(self.front().first_number);
         Ok(())
     }
 }
 
-const fn start_of(first: u64) -> Position {
+const fn segment_start(first_number: u64) -> Position {
     Position {
-        number: first,
+        number: first_number,
         offset: HEADER_BYTES,
     }
 }

@@ -31,12 +31,12 @@ fn numbers(oldest: &SpoolBatch) -> impl Iterator<Item = u64> {
 
 fn drain(spool: &mut Spool) -> Vec<u64> {
     let mut all = Vec::new();
-    while spool.waiting().0 > 0 {
+    while spool.backlog_size().0 > 0 {
         let oldest = spool.read(50, 10_000).unwrap();
         all.extend(numbers(&oldest));
         spool.commit(oldest.end).unwrap();
     }
-    assert_eq!(spool.waiting(), (0, 0));
+    assert_eq!(spool.backlog_size(), (0, 0));
     all
 }
 
@@ -116,15 +116,17 @@ fn corruption_loses_the_rest_of_the_segment_and_is_counted() {
     let [first, second, third] = segments(&dir)[..] else {
         panic!("{:?}", segments(&dir));
     };
-    let path = files::path(dir.path(), first.first);
+    let path = files::path(dir.path(), first.first_number);
     let mut content = fs::read(&path).unwrap();
     content[5500] ^= 1;
     fs::write(path, content).unwrap();
-    fs::remove_file(files::path(dir.path(), third.first)).unwrap();
+    fs::remove_file(files::path(dir.path(), third.first_number)).unwrap();
     let kept = drain(&mut spool);
     assert_eq!(
         kept,
-        (0..5).chain(second.first..third.first).collect::<Vec<_>>()
+        (0..5)
+            .chain(second.first_number..third.first_number)
+            .collect::<Vec<_>>()
     );
     assert_eq!(spool.take_losses().damaged, 220 - kept.len() as u64);
     append(&mut spool, 220..221, 1, OverflowPolicy::DropOldest);
@@ -179,7 +181,7 @@ proptest! {
                 },
                 Step::Read(count) => held = Some(spool.read(count, 20_000).unwrap()),
                 Step::Commit => if let Some(oldest) = held.take() {
-                    let gone = usize::try_from(spool.first() - oldest.first).unwrap();
+                    let gone = usize::try_from(spool.first() - oldest.first_number).unwrap();
                     done.extend(numbers(&oldest).skip(gone));
                     spool.commit(oldest.end).unwrap();
                 },
@@ -192,7 +194,7 @@ proptest! {
             prop_assert!(on_disk <= LIMIT && on_disk == spool.bytes);
         }
         let seen = spool.peek(usize::MAX, LIMIT).unwrap();
-        prop_assert_eq!(seen.len() as u64, spool.waiting().0);
+        prop_assert_eq!(seen.len() as u64, spool.backlog_size().0);
         done.extend(drain(&mut spool));
         prop_assert!(done.is_sorted_by(|one, next| one < next));
         prop_assert_eq!(done.len() as u64 + lost, sent);

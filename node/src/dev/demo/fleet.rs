@@ -197,15 +197,15 @@ impl Profile {
 
     /// Returns a per-device value between 0 and 1. Multiples of an irrational number are evenly
     /// distributed modulo 1.
-    pub(super) fn fraction(&self, irrational: f64) -> f64 {
+    pub(super) fn fraction(&self, multiplier: f64) -> f64 {
         // Gives the devices of a site consecutive indexes.
         let index = self.number / SITES.len() + self.number % SITES.len() * 1_000;
-        (f64::from(u32::try_from(index).unwrap_or_default()) * irrational).fract()
+        (f64::from(u32::try_from(index).unwrap_or_default()) * multiplier).fract()
     }
 
     /// Returns the position after moving `travelled` radians around the site.
-    pub(super) fn position(&self, travelled: f64) -> Value {
-        let angle = self.fraction(std::f64::consts::SQRT_2) * std::f64::consts::TAU + travelled;
+    pub(super) fn position(&self, angle_offset: f64) -> Value {
+        let angle = self.fraction(std::f64::consts::SQRT_2) * std::f64::consts::TAU + angle_offset;
         let radius = SPREAD * self.fraction(std::f64::consts::E).sqrt();
         let rounded = |degrees: f64| (degrees * 1e5).round() / 1e5;
         json!({

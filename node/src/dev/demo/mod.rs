@@ -43,17 +43,17 @@ const BETWEEN_EDITS: Duration = Duration::from_secs(2);
 const DEVICES_WITH_HISTORY: usize = 240;
 
 /// Returns the banner line for the demo fleet.
-pub(super) fn startup_message(devices: usize) -> String {
+pub(super) fn startup_message(device_count: usize) -> String {
     format!(
-        "Demo fleet: {} devices, {devices} of them at {} sites. Some fail on purpose: the site {} has no uplink for most of each hour.",
-        devices + zigbee::DEVICES,
+        "Demo fleet: {} devices, {device_count} of them at {} sites. Some fail on purpose: the site {} has no uplink for most of each hour.",
+        device_count + zigbee::DEVICES,
         SITES.len(),
         OUTAGE_SITE.name
     )
 }
 
 /// Registers the fleet through a node's API and simulates it until the future is dropped.
-pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<SocketAddr>) {
+pub(super) async fn run_demo(device_count: usize, api: SocketAddr, brokers: Vec<SocketAddr>) {
     let Ok(client) = Client::new(&format!("http://{api}")).map(Arc::new) else {
         return;
     };
@@ -61,19 +61,19 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
     raise_open_files();
     Box::pin(create_catalog(&client)).await;
 
-    let interval = Duration::from_secs((devices / REPORTS_PER_SECOND) as u64);
+    let interval = Duration::from_secs((device_count / REPORTS_PER_SECOND) as u64);
     let interval = interval.max(simulate::REPORT_INTERVAL);
     let (uplink, has_uplink) = watch::channel(true);
     let permits = Arc::new(Semaphore::new(REGISTRATION_CONCURRENCY));
-    let (created, new_devices) = mpsc::channel(DEVICES_WITH_HISTORY);
+    let (new_device_sender, new_devices) = mpsc::channel(DEVICES_WITH_HISTORY);
     let mut tasks = JoinSet::new();
 
-    for profile in (1..=devices).map(Profile::for_number) {
+    for profile in (1..=device_count).map(Profile::for_number) {
         let permit = Arc::clone(&permits).acquire_owned().await;
         let client = Arc::clone(&client);
         let has_uplink = has_uplink.clone();
         let brokers = simulate::rotated(&brokers, profile.number);
-        let created = created.clone();
+        let new_device_sender = new_device_sender.clone();
         tasks.spawn(async move {
             let id = simulate::name(profile.number);
             let is_new = Box::pin(register(&client, &id, &profile)).await;
@@ -81,7 +81,7 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
                 && profile.number <= DEVICES_WITH_HISTORY
                 && profile.fault != Some(Fault::NeverConnects)
             {
-                created.send(profile).await.unwrap_or_default();
+                new_device_sender.send(profile).await.unwrap_or_default();
             }
             drop(permit);
             let device = Device::with_sensors(id, Sensors::new(profile, interval));
@@ -99,7 +99,7 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
     tokio::join!(
         sleep(FIRST_OUTAGE_AFTER),
         Box::pin(upload_firmware(&client)),
-        Box::pin(write_shadow_history(&client, devices))
+        Box::pin(write_shadow_history(&client, device_count))
     );
     loop {
         uplink.send_replace(false);
@@ -208,12 +208,12 @@ fn thermostat_type() -> Value {
 }
 
 /// Edits the desired state of one thermostat, unless it has a history.
-async fn write_shadow_history(client: &Client, devices: usize) {
+async fn write_shadow_history(client: &Client, device_count: usize) {
     let id = simulate::name(MISCONFIGURED_DEVICE);
     let shadow = ["api", "v1", "devices", &id, "shadows", "$classic"];
     let versions = [&shadow[..], &["versions"]].concat();
     let history = request_with_retry(client, Method::GET, &versions, None).await;
-    if devices < MISCONFIGURED_DEVICE || history.body.pointer("/items/0").is_some() {
+    if device_count < MISCONFIGURED_DEVICE || history.body.pointer("/items/0").is_some() {
         return;
     }
 

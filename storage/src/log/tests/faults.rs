@@ -128,7 +128,7 @@ fn rig() -> Fixture {
     let noted = Arc::clone(&ends);
     let fatal: FatalHandler = Arc::new(move |reason| noted.lock().push(reason.to_owned()));
     let options = LogOptions {
-        fatal,
+        on_fatal: fatal,
         ..options(home.path())
     };
     let faults = Arc::new(Faults::default());

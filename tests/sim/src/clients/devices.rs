@@ -93,7 +93,7 @@ fn record_connect(
     let view = gateway.enter(|| gateway.node.get()?.engine.broker.client(&client_id(device)));
     let epoch = view.and_then(|view| Some(view.connection?.epoch.0));
     if let Some(epoch) = epoch {
-        clients.history.epoch(device, epoch);
+        clients.history.record_epoch(device, epoch);
     }
     let record = DeviceConnection {
         device: device.to_owned(),
@@ -101,10 +101,10 @@ fn record_connect(
         gateway: gateway.id.0,
         epoch,
         keep_alive: Duration::from_secs(KEEP_ALIVE_SECONDS.into()),
-        opened: trace::now(),
-        has_rival,
+        opened_at: trace::now(),
+        has_competing_connect: has_rival,
         ended: None,
-        closed: None,
+        closed_at: None,
     };
     clients
         .history
@@ -137,7 +137,7 @@ async fn close(clients: Arc<Clients>, number: u64, mut connection: Connection, e
         Ending::Drop | Ending::Failure | Ending::GatewayCrash | Ending::ClosedByGateway => {},
     }
     edit(&clients, number, |record| {
-        record.closed = Some(trace::now());
+        record.closed_at = Some(trace::now());
     });
 }
 

@@ -161,9 +161,9 @@ pub(super) async fn send_commands(clients: Arc<Clients>, device: &'static str) {
         let invocation = Invocation {
             command: Catalog::default().command(&name("reboot"), None),
             delivery: Delivery::UntilAnswered,
-            expires: Duration::from_hours(24),
+            start_timeout: Duration::from_hours(24),
             timeout: None,
-            by: String::new(),
+            sender: String::new(),
             annotations: String::new(),
         };
         let request = Request::Invoke(name(&number.to_string()), Box::new(invocation));

@@ -82,8 +82,8 @@ impl App {
         let began = trace::now();
         let unanswered = |action| Operation {
             action,
-            began,
-            ended: began + RESPONSE_TIMEOUT,
+            started_at: began,
+            ended_at: began + RESPONSE_TIMEOUT,
             outcome: Outcome::Unknown,
             node: usize::try_from(connection.gateway.id.0).unwrap_or_default(),
         };
@@ -112,7 +112,7 @@ impl App {
             tracing::debug!("{}: {operation:?}", self.device);
             self.clients
                 .history
-                .operation(self.device, operation.clone());
+                .record_operation(self.device, operation.clone());
         }
         operations.pop().map(|operation| operation.outcome)
     }
@@ -145,7 +145,7 @@ async fn exchange(
                 accepted.push((*position, version));
             }
             operation.outcome = outcome;
-            operation.ended = trace::now();
+            operation.ended_at = trace::now();
             false
         });
     }

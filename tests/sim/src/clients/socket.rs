@@ -24,7 +24,7 @@ pub(super) fn connect(process: &Arc<Process>, closed_at: ClosedAt) -> Option<Dup
     let (client, stream) = duplex(1 << 20);
     let peer = Peer {
         address: ([192, 0, 2, rand::random()], 1024).into(),
-        target: None,
+        server_address: None,
         listener: ListenerId::new("mqtt"),
         transport: Transport::Tcp,
         certificates: None,

@@ -156,9 +156,7 @@ impl Transport for Endpoint {
         Box::pin(async move {
             sent?;
             match timeout(time_limit, response).await {
-                Ok(Ok(response)) => {
-                    response.map_err(|reason| PeerError::Refused { node, why: reason })
-                },
+                Ok(Ok(response)) => response.map_err(|reason| PeerError::Refused { node, reason }),
                 Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(node)),
             }
         })

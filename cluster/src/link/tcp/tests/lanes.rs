@@ -9,7 +9,7 @@ use umbel_storage::nodes::Reachability;
 use super::{
     super::super::{
         BoxFuture, Handler, Service, Transport,
-        suite::{A, B, wait_for_reach},
+        suite::{A, B, wait_for_reachability},
     },
     *,
 };
@@ -53,7 +53,7 @@ async fn f22_device_traffic_uses_the_work_runtime_and_raft_traffic_does_not() {
         b.serve(service, Arc::new(ThreadNameHandler));
     }
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
 
     let timeout = Duration::from_secs(10);
     let request = |service| a.request(B, service, Bytes::new(), timeout);

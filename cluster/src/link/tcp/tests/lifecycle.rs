@@ -10,7 +10,9 @@ use umbel_storage::{
 use super::*;
 use crate::link::{
     Service, Transport,
-    suite::{A, B, Recorder, RecordingHandler, pair, wait_for_peer, wait_for_reach},
+    suite::{
+        A, B, Recorder, RecordingHandler, connected_pair, wait_for_peer, wait_for_reachability,
+    },
 };
 
 #[tokio::test]
@@ -25,10 +27,10 @@ async fn a_refused_port_after_a_reset_is_gone_long_before_silence_would_be() {
     let a = TcpTransport::start(patient).await.unwrap();
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     assert!(!a.has_stopped(B));
     crash(&b).await;
-    wait_for_reach(&*a, B, Reachability::Gone).await;
+    wait_for_reachability(&*a, B, Reachability::Gone).await;
     assert!(a.has_stopped(B));
 }
 
@@ -38,8 +40,8 @@ async fn shutdown_closes_the_link_immediately_and_leaves_no_task() {
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
-    wait_for_reach(&*b, A, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*b, A, Reachability::Connected).await;
     b.shutdown().await;
     assert_eq!(b.shared.phase.receiver_count(), 0, "every task has ended");
     wait_for_peer(&*a, B, |peer| peer.reachability != Reachability::Connected).await;
@@ -52,7 +54,7 @@ async fn a_removed_node_is_disconnected_and_banned() {
     let a = start(&ca, A, Boot(1)).await;
     let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*b, A, Reachability::Connected).await;
+    wait_for_reachability(&*b, A, Reachability::Connected).await;
 
     a.ban(B);
     wait_for_peer(&*b, A, |peer| peer.reachability != Reachability::Connected).await;
@@ -88,13 +90,13 @@ async fn a_peer_that_moved_is_found_at_its_new_address() {
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     crash(&b).await;
     let moved = start(&authority, B, Boot(2)).await;
     set_peer_addresses(&a, &[(B, moved.local_addr())]);
     let peer = wait_for_peer(&*a, B, |peer| peer.boot == Some(Boot(2))).await;
     assert_eq!(peer.boot, Some(Boot(2)));
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
 }
 
 #[tokio::test]
@@ -112,7 +114,7 @@ async fn a_peer_is_found_behind_the_last_of_its_addresses() {
         format!("localhost:{}", b.local_addr().port()),
     ];
     a.set_address_book(&BTreeMap::from([(B, addresses)]));
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
 }
 
 #[tokio::test]
@@ -121,11 +123,11 @@ async fn links_follow_the_address_book() {
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     set_peer_addresses(&a, &[]);
     assert!(a.peers().wait_for(Vec::is_empty).await.is_ok());
     set_peer_addresses(&a, &[(B, b.local_addr())]);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
 }
 
 #[tokio::test]
@@ -136,7 +138,7 @@ async fn a_restart_is_detected_from_the_inbound_hello() {
     let a = TcpTransport::start(deaf).await.unwrap();
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     // The first B keeps running, so only the second one's hello can close the old link.
     let second = start(&authority, B, Boot(2)).await;
     set_peer_addresses(&second, &[(A, a.local_addr())]);
@@ -151,7 +153,7 @@ async fn a_restart_is_detected_from_the_inbound_hello() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_small_messages_share_writes() {
     let diary = Recorder::new(true);
-    let (_world, a, _b) = pair::<OverTcp>(Limits::default(), &diary).await;
+    let (_world, a, _b) = connected_pair::<OverTcp>(Limits::default(), &diary).await;
     let before = a.shared.meters.written();
     for _ in 0..2000 {
         a.notify(B, Service::Raft, Bytes::from_static(b"beat"))
@@ -175,7 +177,7 @@ async fn a_request_that_was_never_sent_is_busy_and_not_unknown() {
         Arc::new(RecordingHandler(Arc::clone(&recorder))),
     );
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
 
     let request = |timeout| a.request(B, Service::Fleet, Bytes::from_static(b"x"), timeout);
     let first = request(Duration::from_secs(10));
@@ -209,7 +211,7 @@ async fn peers_whose_addresses_all_changed_are_found_through_a_seed() {
     let a = TcpTransport::start(seeded).await.unwrap();
     // The address book still has B's old address.
     set_peer_addresses(&a, &[(B, nobody)]);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
 }
 
 #[tokio::test]
@@ -225,7 +227,7 @@ async fn a_missing_peer_is_not_sought_at_seeds_where_others_are_linked() {
     let a = TcpTransport::start(seeded).await.unwrap();
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
     set_peer_addresses(&a, &[(B, way), (NodeId(4), mute.local_addr().unwrap())]);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     // A round ends with the highest address. Retry if the link reconnected during the round.
     for _ in 0..3 {
         let before = net.connections();
@@ -248,13 +250,14 @@ async fn a_moved_node_advertises_its_address_in_the_hello() {
     b.set_address(Some(b.local_addr()));
     set_peer_addresses(&a, &[(B, nobody)]);
     set_peer_addresses(&b, &[(A, a.local_addr())]);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
 }
 
 /// With fast pings to all peers, a large cluster would do little else.
 #[tokio::test]
 async fn a_request_enables_fast_failure_detection_for_its_peer() {
-    let (mut world, a, _b) = pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
+    let (mut world, a, _b) =
+        connected_pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
     a.set_fast_failure_detection(false);
     // Earlier traffic counts until the next keepalive check.
     tokio::time::sleep(world.timing.silence_timeout).await;
@@ -272,7 +275,8 @@ async fn a_request_enables_fast_failure_detection_for_its_peer() {
 
 #[tokio::test]
 async fn enabling_fast_failure_detection_finds_a_silent_peer() {
-    let (mut world, a, _b) = pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
+    let (mut world, a, _b) =
+        connected_pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
     a.set_fast_failure_detection(false);
     tokio::time::sleep(world.timing.silence_timeout).await;
     world.cut(A, B);
@@ -282,9 +286,11 @@ async fn enabling_fast_failure_detection_finds_a_silent_peer() {
 
 #[tokio::test]
 async fn an_overloaded_node_extends_the_silence_timeout() {
-    let (mut world, a, _b) = pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
+    let (mut world, a, _b) =
+        connected_pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
     for _ in 0..4 {
-        a.local_health().stalled(crate::clock::BootInstant::now());
+        a.local_health()
+            .record_stall(crate::clock::BootInstant::now());
     }
     world.cut(A, B);
     tokio::time::sleep(world.timing.silence_timeout * 2).await;
@@ -299,9 +305,9 @@ async fn a_peer_that_announced_its_shutdown_has_stopped_although_its_address_is_
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     b.shutdown().await;
-    wait_for_reach(&*a, B, Reachability::Gone).await;
+    wait_for_reachability(&*a, B, Reachability::Gone).await;
     a.shared.remote(B).unwrap().failed(false);
     assert!(a.has_stopped(B));
 }
@@ -326,6 +332,6 @@ async fn a_stalled_client_runtime_does_not_look_like_a_broken_link() {
         }
     });
     linked.await.unwrap();
-    wait_for_reach(&*a, B, Reachability::Unreachable).await;
+    wait_for_reachability(&*a, B, Reachability::Unreachable).await;
     stalled.shutdown_background();
 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::link::{
     Service, Transport, join,
     metrics::RejectReason,
-    suite::{A, B, Recorder, RecordingHandler, wait_for_reach},
+    suite::{A, B, Recorder, RecordingHandler, wait_for_reachability},
     tcp::handshake::{self, Hello, Lane, Reply},
     tls::{self, Credentials, TlsConfigs},
 };
@@ -71,7 +71,7 @@ async fn reply(stream: &mut TlsStream<TcpStream>, hello: &Hello) -> Reply {
 async fn refusal(a: &TcpTransport, ca: &TestCa, hello: &Hello) -> String {
     let mut stream = connect(a, &ca.node(CLUSTER, B), B).await;
     match reply(&mut stream, hello).await {
-        Reply::Refused { why: reason, .. } => reason,
+        Reply::Refused { reason, .. } => reason,
         Reply::Welcome(_) => panic!("the connection was accepted"),
     }
 }
@@ -91,7 +91,7 @@ async fn t33_a_node_cannot_impersonate_another() {
     let ca = TestCa::new();
     let a = start(&ca, A, Boot(1)).await;
     let mut stream = connect(&a, &ca.node(CLUSTER, C), C).await;
-    let Reply::Refused { why: reason, .. } = reply(&mut stream, &hello()).await else {
+    let Reply::Refused { reason, .. } = reply(&mut stream, &hello()).await else {
         panic!("C impersonated B");
     };
     assert!(reason.contains("claims to be node 2"), "{reason}");
@@ -154,8 +154,8 @@ async fn certificate_rotation_affects_only_new_connections() {
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
-    wait_for_reach(&*b, A, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*b, A, Reachability::Connected).await;
     let calls = (a.inbound_connects(B), b.inbound_connects(A));
     let renewed = authority.node(CLUSTER, A);
     a.set_credentials(&renewed).unwrap();
@@ -173,7 +173,7 @@ async fn certificate_rotation_affects_only_new_connections() {
     // Outbound connections use the new certificate too.
     let c = start(&authority, C, Boot(1)).await;
     introduce(&a, &c);
-    wait_for_reach(&*a, C, Reachability::Connected).await;
+    wait_for_reachability(&*a, C, Reachability::Connected).await;
 }
 
 fn resolver(credentials: &Credentials) -> Arc<rustls::sign::SingleCertAndKey> {
@@ -235,7 +235,7 @@ async fn a_wrong_target_or_duplicate_node_id_is_rejected() {
     let mut duplicate = hello();
     duplicate.from = A;
     let mut stream = connect(&a, &ca.node(CLUSTER, A), A).await;
-    let Reply::Refused { why: reason, .. } = reply(&mut stream, &duplicate).await else {
+    let Reply::Refused { reason, .. } = reply(&mut stream, &duplicate).await else {
         panic!("the connection was accepted");
     };
     assert!(reason.contains("own ID"), "{reason}");
@@ -253,8 +253,8 @@ async fn versions_are_negotiated_and_disjoint_ranges_are_rejected() {
     .await
     .unwrap();
     introduce(&a, &next);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
-    wait_for_reach(&*next, A, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*next, A, Reachability::Connected).await;
     let newer = TcpTransport::start_with_versions(
         config(&authority, C, Boot(1)),
         Versions { min: 2, max: 3 },
@@ -263,8 +263,8 @@ async fn versions_are_negotiated_and_disjoint_ranges_are_rejected() {
     .unwrap();
     set_peer_addresses(&newer, &[(A, a.local_addr()), (B, next.local_addr())]);
     set_peer_addresses(&next, &[(A, a.local_addr()), (C, newer.local_addr())]);
-    wait_for_reach(&*newer, B, Reachability::Connected).await;
-    wait_for_reach(&*next, C, Reachability::Connected).await;
+    wait_for_reachability(&*newer, B, Reachability::Connected).await;
+    wait_for_reachability(&*next, C, Reachability::Connected).await;
     wait_for_rejection(&a, RejectReason::Version).await;
     wait_for_rejection(&newer, RejectReason::Turned).await;
 }
@@ -275,7 +275,7 @@ async fn malformed_connections_are_dropped_and_counted() {
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reachability(&*a, B, Reachability::Connected).await;
     for rubbish in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 4096], &[0xff; 3]] {
         let mut stream = TcpStream::connect(a.local_addr()).await.unwrap();
         drop(stream.write_all(rubbish).await);
@@ -325,7 +325,7 @@ async fn a_malformed_frame_closes_only_its_connection() {
     );
     let b = start(&authority, B, Boot(2)).await;
     introduce(&a, &b);
-    wait_for_reach(&*b, A, Reachability::Connected).await;
+    wait_for_reachability(&*b, A, Reachability::Connected).await;
 }
 
 #[tokio::test]
@@ -337,7 +337,7 @@ async fn a_silent_client_times_out_without_blocking_peers() {
     let silent = TcpStream::connect(a.local_addr()).await.unwrap();
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    wait_for_reach(&*b, A, Reachability::Connected).await;
+    wait_for_reachability(&*b, A, Reachability::Connected).await;
     wait_for_rejection(&a, RejectReason::Timeout).await;
     drop(silent);
 }
@@ -397,10 +397,7 @@ async fn a_join_request_requires_the_pinned_ca() {
     assert!(matches!(refused, Err(join::JoinError::Refused(why)) if why.contains("token")));
     let other = TestCa::new();
     let mistrusted = request_join(other.sha256(), b"token").await;
-    assert!(matches!(
-        mistrusted,
-        Err(join::JoinError::Mistrusted { .. })
-    ));
+    assert!(matches!(mistrusted, Err(join::JoinError::Untrusted { .. })));
 }
 
 #[tokio::test]

@@ -21,12 +21,12 @@ fn row_format_is_stable() {
     };
     let head = Head {
         revision: 300,
-        resources: 2,
+        resource_count: 2,
         older_bytes: 9,
     };
     let current = Current {
         resource: resource(),
-        older: vec![5, 7],
+        older_revisions: vec![5, 7],
     };
     let note = ChangeRecord {
         request: RequestId(6),

@@ -82,7 +82,7 @@ async fn a_failed_sync_ends_the_node_and_acknowledges_nothing() {
         ..node.parts(NodeId(1))
     };
     let group = start(parts).await.expect("starts");
-    timeout(TEST_TIMEOUT, group.settled())
+    timeout(TEST_TIMEOUT, group.wait_for_self_election())
         .await
         .expect("owns the shard");
     let term = group.term().expect("owned").0;
@@ -120,7 +120,7 @@ async fn a_core_that_panics_quarantines_the_shard() {
         ..node.parts(NodeId(1))
     };
     let group = start(deps).await.expect("starts");
-    timeout(TEST_TIMEOUT, group.settled())
+    timeout(TEST_TIMEOUT, group.wait_for_self_election())
         .await
         .expect("owns the shard");
     let term = group.term().expect("owned").0;

@@ -34,12 +34,12 @@ impl Handler for Receiver {
                 wire::decode(&body).map_err(|error| error.to_string())?;
 
             let (TransferRequest::Begin(snapshot_ref)
-            | TransferRequest::Piece {
-                which: snapshot_ref,
+            | TransferRequest::Chunk {
+                snapshot: snapshot_ref,
                 ..
             }
             | TransferRequest::Finish {
-                which: snapshot_ref,
+                snapshot: snapshot_ref,
                 ..
             }) = &request;
             let group = u16::try_from(snapshot_ref.group)
@@ -72,12 +72,12 @@ impl Group {
                 let received_bytes = self
                     .machine
                     .blocking(move |state| state.begin_receive(shard, id));
-                Ok(TransferResponse::Have(
+                Ok(TransferResponse::BytesReceived(
                     received_bytes.await.map_err(error_text)?,
                 ))
             },
-            TransferRequest::Piece {
-                which: SnapshotRef { id, .. },
+            TransferRequest::Chunk {
+                snapshot: SnapshotRef { id, .. },
                 offset,
                 crc,
                 bytes,
@@ -88,18 +88,21 @@ impl Group {
                 let received_bytes = self
                     .machine
                     .blocking(move |state| state.receive(shard, id, offset, &bytes));
-                Ok(TransferResponse::Have(
+                Ok(TransferResponse::BytesReceived(
                     received_bytes.await.map_err(error_text)?,
                 ))
             },
             TransferRequest::Finish {
-                which: snapshot_ref,
+                snapshot: snapshot_ref,
                 vote,
-            } => self.finish(from, snapshot_ref, vote.into()).await,
+            } => {
+                self.finish_snapshot_transfer(from, snapshot_ref, vote.into())
+                    .await
+            },
         }
     }
 
-    async fn finish(
+    async fn finish_snapshot_transfer(
         &self,
         from: NodeId,
         snapshot_ref: SnapshotRef,

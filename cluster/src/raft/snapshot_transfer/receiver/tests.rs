@@ -157,7 +157,7 @@ async fn a_received_snapshot_is_in_place_before_the_log_is_cleared() {
         StartMode::Alone,
     )
     .await;
-    timeout(TEST_TIMEOUT, leader.settled())
+    timeout(TEST_TIMEOUT, leader.wait_for_self_election())
         .await
         .expect("owned");
     let term = leader.term().expect("owned").0;
@@ -191,7 +191,7 @@ async fn a_received_snapshot_is_in_place_before_the_log_is_cleared() {
     };
     assert_eq!(state.begin_receive(SHARD, which.id).expect("begun"), 0);
     state.receive(SHARD, which.id, 0, &bytes).expect("received");
-    let done = follower.finish(NodeId(1), which, Vote::new_committed(99, 1));
+    let done = follower.finish_snapshot_transfer(NodeId(1), which, Vote::new_committed(99, 1));
     let done = timeout(TEST_TIMEOUT, done).await.expect("in time");
     assert!(matches!(done, Ok(TransferResponse::Done(_))), "{done:?}");
     assert!(!state.was_cleared.load(Ordering::Acquire));

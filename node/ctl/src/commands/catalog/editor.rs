@@ -31,7 +31,7 @@ pub(super) async fn edit(
     }
 
     let resource = client
-        .document(&["api", "v1", kind.plural(), name], &[])
+        .get_document(&["api", "v1", kind.plural(), name], &[])
         .await?;
     let fields =
         ["kind", "name", "spec"].map(|field| (field.into(), get_field(&resource, field).clone()));
@@ -76,7 +76,7 @@ pub(super) async fn edit(
     let result = Box::pin(result).await;
     file.disable_cleanup(result.is_err());
     result.map_err(|error| CommandError::Partial {
-        shown: String::new(),
+        output: String::new(),
         status: error.status(),
         refused: format!("{error}\nYour edit is saved in {}", file.path().display()),
     })

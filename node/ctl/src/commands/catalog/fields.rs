@@ -8,7 +8,7 @@ use umbel_core::{
 use super::get_field;
 use crate::commands::{client::read_json, failure::CommandError};
 
-pub(super) fn object(assignments: &[(String, String)]) -> Result<Json, CommandError> {
+pub(super) fn parse_assignments(assignments: &[(String, String)]) -> Result<Json, CommandError> {
     let mut fields = JsonObject::default();
     for (name, text) in assignments {
         let path: Vec<_> = name.split('.').collect();

@@ -123,7 +123,7 @@ fn read_file(path: &Path, sources: &mut Vec<SourceDocument>) -> Result<(), Comma
     let format = Format::detect(&path.to_string_lossy(), &bytes);
     let documents = document::read(&bytes, format).map_err(|error| file_error(&file, &error))?;
 
-    let warnings = document::respelled_numbers(&bytes, format);
+    let warnings = document::number_format_warnings(&bytes, format);
     for warning in warnings.iter().take(WARNINGS_MAX) {
         print_error(format!("warning: {file}, {warning}"));
     }

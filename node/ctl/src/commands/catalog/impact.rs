@@ -24,7 +24,7 @@ pub(super) struct Change<'a> {
 }
 
 impl Change<'_> {
-    fn reaches_devices(&self) -> bool {
+    fn affects_devices(&self) -> bool {
         let is_started = self
             .after
             .as_ref()
@@ -74,8 +74,8 @@ pub(super) async fn confirm(
     mut changes: Vec<Change<'_>>,
     style: Style,
 ) -> Result<(), CommandError> {
-    changes.retain(Change::reaches_devices);
-    if !style.confirms || changes.is_empty() {
+    changes.retain(Change::affects_devices);
+    if !style.needs_confirmation || changes.is_empty() {
         return Ok(());
     }
 

@@ -79,7 +79,7 @@ pub(super) async fn get(
 
     if let Some(name) = name {
         let path = ["api", "v1", kind.plural(), name];
-        let resource = client.document(&path, &[]).await?;
+        let resource = client.get_document(&path, &[]).await?;
         return Ok(CommandOutput {
             stdout: show::resource(&resource, style)?,
             stderr: show::override_note(&resource) + &show::notes(&Value::from(resource)),
@@ -112,7 +112,7 @@ pub(super) async fn delete(
         ["api", "v1", kind.plural(), name]
     };
 
-    if style.confirms && impact::KINDS.contains(&kind) {
+    if style.needs_confirmation && impact::KINDS.contains(&kind) {
         let before = client.get(&path, &[]).await?.get("spec").cloned();
         impact::confirm(
             client,
@@ -156,7 +156,7 @@ pub(super) async fn diff(client: &Client, files: &Files) -> Result<CommandOutput
     if output.is_empty() {
         return Ok(stderr_output(format!("{}\n", plan.unchanged_summary())));
     }
-    Err(CommandError::Different { shown: output })
+    Err(CommandError::Different { output })
 }
 
 /// Creates or updates the resources in these files. Other resources are not changed.
@@ -238,7 +238,7 @@ pub(super) async fn apply_documents(
     let status = *status;
     let rejections: Vec<String> = rejections.into_iter().map(|(_, reason)| reason).collect();
     Err(CommandError::Partial {
-        shown: out,
+        output: out,
         status,
         refused: format!("{notes}{}", rejections.join("\n")),
     })
@@ -267,7 +267,7 @@ fn aborted_error(
     style: Style,
 ) -> CommandError {
     CommandError::Partial {
-        shown: show::applied(applied, style),
+        output: show::applied(applied, style),
         status: error.status(),
         refused: format!(
             "{reason}\n{} of {total} resources are up to date; run it again for the others",
@@ -325,7 +325,7 @@ fn get_field<'a>(value: &'a Json, name: &str) -> &'a Json {
 }
 
 /// Serializes JSON without whitespace.
-fn compact(value: &Json) -> String {
+fn compact_json(value: &Json) -> String {
     let mut text = String::new();
     write_value(&mut text, value);
     text

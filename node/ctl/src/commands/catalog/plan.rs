@@ -15,7 +15,7 @@ use crate::clock;
 
 use super::{
     super::{PAGE_SIZE, client::Client, failure::CommandError},
-    compact,
+    compact_json,
     files::SourceDocument,
     get_field, impact, name, parse_lossy,
 };
@@ -68,7 +68,9 @@ impl Plan {
     ) -> Result<Self, CommandError> {
         let kinds: BTreeSet<Kind> = source.iter().map(|source| source.document.kind).collect();
         let mut catalog = fetch(client, &kinds).await?;
-        let steps = source.into_iter().map(|source| step(&mut catalog, source));
+        let steps = source
+            .into_iter()
+            .map(|source| plan_step(&mut catalog, source));
         Ok(Self {
             steps: steps.collect(),
         })
@@ -99,7 +101,7 @@ impl Plan {
     }
 }
 
-fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument) -> Step {
+fn plan_step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument) -> Step {
     let kind = document.kind;
     let name = document.name.clone();
     let current = catalog.get(kind, &name);
@@ -120,7 +122,7 @@ fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument
         name: name.clone(),
         verb: Verb::Replace(spec),
         conditions: Conditions::default(),
-        by: String::new(),
+        caller: String::new(),
     };
 
     // `decide` rejects a spec that is not an object.
@@ -159,7 +161,7 @@ async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Comma
         loop {
             let mut query = vec![("limit", PAGE_SIZE.to_string())];
             query.extend(cursor.map(|cursor| ("cursor", cursor)));
-            let page = client.document(&path, &query).await;
+            let page = client.get_document(&path, &query).await;
 
             // Every node serves this list, even if it is empty. For `diff`, the exit code of a 404
             // would signal a difference.
@@ -185,7 +187,7 @@ async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Comma
             for item in items {
                 let Some(name) = name(item) else { continue };
                 let resource = Resource {
-                    spec: compact(get_field(item, "spec")),
+                    spec: compact_json(get_field(item, "spec")),
                     revision: number(get_field(item, "revision")),
                     changed_at: Timestamp::default(),
                     changed_by: String::new(),

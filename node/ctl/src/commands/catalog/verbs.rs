@@ -140,7 +140,7 @@ pub(in crate::commands) async fn run(
         Verb::Create(args) => (Method::POST, args),
     };
 
-    let spec = fields::object(&args.fields)?.to_text();
+    let spec = fields::parse_assignments(&args.fields)?.to_text();
     Write {
         method,
         kind,
@@ -188,7 +188,7 @@ impl Write<'_> {
             (format!(r#"{{"spec":{spec}}}"#), "changed")
         };
 
-        if style.confirms && impact::KINDS.contains(&kind) {
+        if style.needs_confirmation && impact::KINDS.contains(&kind) {
             let dry_run = [("dry_run", "true".to_owned())];
             let preview = client
                 .send(

@@ -171,7 +171,7 @@ fn read_table<'a>(
 ) -> Vec<(usize, Result<Row>)> {
     let header = records.next().map(Record::fields).unwrap_or_default();
     let fields = device_import::Columns::new(&header);
-    let ignored = fields.ignored().join(", ");
+    let ignored = fields.ignored_headers().join(", ");
     if !ignored.is_empty() {
         print_error(format!(
             "ignoring the columns {ignored}: `umbel ctl device import` keeps every column"

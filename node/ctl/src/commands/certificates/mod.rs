@@ -200,7 +200,7 @@ pub(super) async fn run(
             device,
             without_ca,
         } => {
-            let body = registration(&file, device, without_ca)?;
+            let body = registration_body(&file, device, without_ca)?;
             let record = post(client, &CERTIFICATES, body).await?;
             Ok(stdout_output(style.render(&record, certificate)))
         },
@@ -211,7 +211,7 @@ pub(super) async fn run(
         } => {
             let response = if let Some(device) = &selector.device {
                 let path = ["api", "v1", "devices", device, "certificates", "revoke"];
-                post(client, &path, revocation(until, block)).await?
+                post(client, &path, revocation_body(until, block)).await?
             } else {
                 change_status(client, selector.id.as_deref(), "revoke").await?
             };
@@ -250,7 +250,7 @@ pub(super) async fn run(
     }
 }
 
-fn registration(
+fn registration_body(
     file: &str,
     device: Option<String>,
     without_ca: bool,
@@ -421,7 +421,7 @@ fn months(body: &Value, style: Style) -> String {
     columns(&["MONTH", "EXPIRING"], rows.collect(), style.is_colored)
 }
 
-fn revocation(until: Option<Timestamp>, block: bool) -> Value {
+fn revocation_body(until: Option<Timestamp>, block: bool) -> Value {
     if block {
         return json!({ "block": true });
     }

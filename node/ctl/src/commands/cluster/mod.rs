@@ -182,7 +182,7 @@ pub(super) async fn node(
             let status = find_node(client, node).await.ok().flatten();
             let warning = status
                 .as_ref()
-                .and_then(safe_stop::blocker)
+                .and_then(safe_stop::stop_blocker)
                 .map_or_else(String::new, |reason| format!("warning: {reason}\n"));
             Ok(stderr_output(format!(
                 "the shards and clients of node {node} are moving to other nodes; `umbel ctl node list --watch` shows the progress\n{warning}"

@@ -38,10 +38,10 @@ pub(super) async fn run(
     let mut disconnected = 0;
     let mut progress = Progress::start();
     let mut lowest_surplus = number(&balance, "surplus");
-    let mut stalled = 0;
+    let mut stalled_steps = 0;
 
     while lowest_surplus > 0 && !args.dry_run {
-        if stalled == STEPS_WITHOUT_PROGRESS_MAX {
+        if stalled_steps == STEPS_WITHOUT_PROGRESS_MAX {
             let reason = "the clients return to their previous nodes: use a load balancer that prefers the node with the fewest \
                        connections, or set `cluster.gateway_address` for MQTT 5 clients";
             return Err(stopped(disconnected, reason));
@@ -56,7 +56,7 @@ pub(super) async fn run(
         ));
 
         // Absent clients lower the mean, so the next step would disconnect too many.
-        let expected = total(&balance).saturating_sub(moved / 10);
+        let expected = total_connections(&balance).saturating_sub(moved / 10);
         let Some(next) = wait_for_total(client, expected).await? else {
             let reason = "the clients of the last step have not reconnected within a minute";
             return Err(stopped(disconnected, reason));
@@ -64,10 +64,10 @@ pub(super) async fn run(
         balance = next;
 
         let surplus = number(&balance, "surplus");
-        stalled = if surplus < lowest_surplus {
+        stalled_steps = if surplus < lowest_surplus {
             0
         } else {
-            stalled + 1
+            stalled_steps + 1
         };
         lowest_surplus = lowest_surplus.min(surplus);
     }
@@ -92,7 +92,7 @@ async fn wait_for_total(client: &Client, expected: u64) -> Result<Option<Value>,
     while started.elapsed() < RECONNECT_TIMEOUT {
         sleep(POLL_INTERVAL).await;
         let balance = read_balance(client).await?;
-        if total(&balance) >= expected {
+        if total_connections(&balance) >= expected {
             return Ok(Some(balance));
         }
     }
@@ -114,7 +114,7 @@ fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + 
     value[field].as_array().into_iter().flatten()
 }
 
-fn total(balance: &Value) -> u64 {
+fn total_connections(balance: &Value) -> u64 {
     list(balance, "items")
         .map(|item| number(item, "connections"))
         .sum()

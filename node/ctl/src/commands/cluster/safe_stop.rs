@@ -19,7 +19,7 @@ pub(super) async fn check(client: &Client, node: u64) -> Result<CommandOutput, C
         return Ok(stderr_output(format!("node {node} is safe to stop\n")));
     }
 
-    let reason = blocker(&status).unwrap_or("the server's release cannot check this");
+    let reason = stop_blocker(&status).unwrap_or("the server's release cannot check this");
     Err(CommandError::Refused {
         status: 409,
         detail: format!("do not stop node {node}: {reason}"),
@@ -37,7 +37,7 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
         let nodes = || items(&list, "items");
         let Some(reason) = nodes()
             .find(|status| status["id"] == node)
-            .and_then(blocker)
+            .and_then(stop_blocker)
         else {
             let hint = stop_advice(&list, node);
             return Ok(stderr_output(format!(
@@ -85,7 +85,7 @@ fn stop_advice(list: &Value, node: u64) -> String {
     }
 }
 
-pub(super) fn blocker(node: &Value) -> Option<&str> {
+pub(super) fn stop_blocker(node: &Value) -> Option<&str> {
     node.get("stop_blocked")?.as_str()
 }
 

@@ -21,11 +21,11 @@ pub(super) fn nodes(body: &Value, style: Style) -> String {
         let id = format!("{}{}", text(&node["id"]), if is_me { "*" } else { "" });
         vec![
             Cell::new(&id),
-            state(&node["state"]),
+            state_cell(&node["state"]),
             cell(node, "meta"),
             cell(node, "owned"),
             cell(node, "copies"),
-            lag(&node["lag"]),
+            lag_cell(&node["lag"]),
             cell(node, "connections"),
             cell(node, "zone"),
             Cell::new(&list(&node["roles"])),
@@ -64,11 +64,11 @@ pub(super) fn shards(body: &Value, style: Style) -> String {
 
         vec![
             cell(shard, "id"),
-            state(&shard["state"]),
+            state_cell(&shard["state"]),
             owner,
             Cell::new(&term(&shard["term"])),
             Cell::new(&replicas.join(", ")),
-            lag(&max_lag),
+            lag_cell(&max_lag),
             Cell::new(&reasons(&shard["why"])),
         ]
     });
@@ -93,7 +93,7 @@ fn format_replica(replica: &Value) -> String {
     format!("{} {}", text(&replica["node"]), text(&replica["role"]))
 }
 
-fn state(value: &Value) -> Cell {
+fn state_cell(value: &Value) -> Cell {
     let name = text(value);
     let color = match name.as_str() {
         "up" | "ok" => Color::Good,
@@ -104,7 +104,7 @@ fn state(value: &Value) -> Cell {
 }
 
 /// Highlights a replica that lags far behind. A lag of one batch is normal.
-fn lag(value: &Value) -> Cell {
+fn lag_cell(value: &Value) -> Cell {
     const LAG_WARNING_THRESHOLD: u64 = 1000;
     let cell = Cell::new(&text(value));
     if value

@@ -33,12 +33,17 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
     };
 
     let cluster = tokio::join!(
-        Box::pin(check(client, "nodes", "nodes", nodes)),
-        Box::pin(check(client, "shards", "shards", shards)),
-        Box::pin(check(client, "load", "overload", overload)),
-        Box::pin(check(client, "backups", "backup-status", backups)),
+        Box::pin(check(client, "nodes", "nodes", assess_nodes)),
+        Box::pin(check(client, "shards", "shards", assess_shards)),
+        Box::pin(check(client, "load", "overload", assess_overload)),
+        Box::pin(check(client, "backups", "backup-status", assess_backups)),
         Box::pin(check(client, "quorum", "", quorum)),
-        Box::pin(check(client, "firmware", "artifact-status", firmware))
+        Box::pin(check(
+            client,
+            "firmware",
+            "artifact-status",
+            assess_firmware
+        ))
     );
     report.insert("cluster_checks".to_owned(), json!(cluster));
 
@@ -46,7 +51,7 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
     if status == 200 {
         Ok(stdout_output(output))
     } else {
-        Err(CommandError::NotReady { shown: output })
+        Err(CommandError::NotReady { output })
     }
 }
 
@@ -66,7 +71,7 @@ async fn check(
     json!({ "name": name, "state": state, "detail": detail })
 }
 
-fn nodes(body: &Value) -> (&'static str, String) {
+fn assess_nodes(body: &Value) -> (&'static str, String) {
     let problems = items(body, "items").filter(|node| node["state"] != "up");
     let problems: Vec<_> = problems
         .map(|node| format!("node {} is {}", node["id"], text(&node["state"])))
@@ -74,7 +79,7 @@ fn nodes(body: &Value) -> (&'static str, String) {
     let total = items(body, "items").count();
     let responding = items(body, "items")
         .filter(|node| node["state"] != "down" && node["state"] != "unreachable");
-    let up = format!("{} of {total} up", responding.count());
+    let up_summary = format!("{} of {total} up", responding.count());
 
     let warnings = items(body, "items")
         .filter(|node| node["state"] == "up")
@@ -84,15 +89,18 @@ fn nodes(body: &Value) -> (&'static str, String) {
     let problems: Vec<_> = problems.into_iter().chain(warnings).collect();
 
     if problems.is_empty() {
-        return ("ok", up);
+        return ("ok", up_summary);
     }
     (
         "degraded",
-        format!("{up}; {}; see `umbel ctl node list`", problems.join(", ")),
+        format!(
+            "{up_summary}; {}; see `umbel ctl node list`",
+            problems.join(", ")
+        ),
     )
 }
 
-fn shards(body: &Value) -> (&'static str, String) {
+fn assess_shards(body: &Value) -> (&'static str, String) {
     let mut counts = BTreeMap::<String, usize>::new();
     for shard in items(body, "items") {
         *counts.entry(text(&shard["state"])).or_default() += 1;
@@ -119,7 +127,7 @@ fn shards(body: &Value) -> (&'static str, String) {
     )
 }
 
-fn firmware(body: &Value) -> (&'static str, String) {
+fn assess_firmware(body: &Value) -> (&'static str, String) {
     let state = if body["healthy"] == true {
         "ok"
     } else {
@@ -150,7 +158,7 @@ fn quorum(cluster: &Value) -> (&'static str, String) {
     (if is_ok { "ok" } else { "degraded" }, details.join("; "))
 }
 
-fn overload(body: &Value) -> (&'static str, String) {
+fn assess_overload(body: &Value) -> (&'static str, String) {
     let mut details: Vec<_> = items(body, "items")
         .map(|item| {
             format!(
@@ -178,7 +186,7 @@ fn overload(body: &Value) -> (&'static str, String) {
     (state, details.join("; "))
 }
 
-fn backups(body: &Value) -> (&'static str, String) {
+fn assess_backups(body: &Value) -> (&'static str, String) {
     let is_healthy = body["overdue"] == false && body["error"].is_null();
     (
         if is_healthy { "ok" } else { "degraded" },
@@ -235,7 +243,7 @@ mod tests {
     #[test]
     fn a_degraded_node_counts_as_up() {
         let all = ["degraded", "down", "unreachable"].map(|state| json!({"state": state}));
-        let (_, detail) = nodes(&json!({"items": all}));
+        let (_, detail) = assess_nodes(&json!({"items": all}));
         assert!(detail.starts_with("1 of 3 up"), "{detail}");
     }
 }

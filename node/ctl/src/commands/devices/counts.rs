@@ -47,11 +47,18 @@ pub(crate) async fn run(
         )));
     }
 
-    let out = style.render(&counts, if filter.by.is_some() { values } else { number });
+    let out = style.render(
+        &counts,
+        if filter.by.is_some() {
+            values
+        } else {
+            show_total
+        },
+    );
     Ok(crate::commands::stdout_output(out))
 }
 
-fn number(counts: &Value, _: Style) -> String {
+fn show_total(counts: &Value, _: Style) -> String {
     format!("{}\n", show::text(&counts["count"]))
 }
 

@@ -49,8 +49,8 @@ pub(super) async fn run(
     }
     if ids.is_empty() {
         return Err(CommandError::Unsuccessful {
-            shown: String::new(),
-            why: "no device matches the query".to_owned(),
+            output: String::new(),
+            reason: "no device matches the query".to_owned(),
         });
     }
     let erasure = if args.history {
@@ -97,7 +97,7 @@ pub(super) async fn run(
     }
     let message = format!("deleted only {deleted} of {devices}\n{}", errors.join("\n"));
     Err(CommandError::Partial {
-        shown: String::new(),
+        output: String::new(),
         status,
         refused: message,
     })
@@ -150,10 +150,10 @@ async fn select(client: &Client, args: &DeleteArgs) -> Result<BTreeSet<String>, 
             "more than {DEVICES_MAX} devices match: use a narrower query"
         )));
     }
-    if !listing.missing.is_empty() {
+    if !listing.missing_shards.is_empty() {
         return Err(CommandError::Incomplete(format!(
             "nothing was deleted: {}",
-            missing_shards_note(&listing.missing).trim_end()
+            missing_shards_note(&listing.missing_shards).trim_end()
         )));
     }
 

@@ -61,8 +61,8 @@ pub(super) fn device(device: &Value, style: Style) -> String {
     ];
 
     let location = &device["location"];
-    let blocked = device["blocked_until"].as_str();
-    rows.extend(blocked.map(|until| {
+    let blocked_until = device["blocked_until"].as_str();
+    rows.extend(blocked_until.map(|until| {
         (
             "blocked until",
             Cell::new(&clock::with_age(until, clock::now())),

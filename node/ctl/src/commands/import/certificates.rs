@@ -19,7 +19,7 @@ use super::{
     resources::names_at,
     source::{DESCRIBE_CERTIFICATE, operation, read_each},
     state::Entry,
-    string,
+    str_at,
 };
 
 /// The documents of inline policies, by their names in Umbel.
@@ -44,7 +44,7 @@ impl SourceCertificate {
 }
 
 impl Import {
-    pub(super) async fn certificates(&mut self) -> Outcome {
+    pub(super) async fn import_certificates(&mut self) -> Outcome {
         let page = self
             .next_page(operation(
                 "ListCertificates",
@@ -61,7 +61,7 @@ impl Import {
             .zip(&certificates)
             .map(|(summary, certificate)| {
                 let certificate = certificate.as_ref().map_err(Failure::clone);
-                let id = string(summary, "/certificateId");
+                let id = str_at(summary, "/certificateId");
                 let action = certificate
                     .and_then(|certificate| self.plan_certificate(id, certificate, &inline));
                 (Key::new(CERTIFICATE, id), action)
@@ -92,7 +92,7 @@ impl Import {
         }
 
         for (key, report) in self.submit(withdrawals).await? {
-            self.list_findings(&key, &report)?;
+            self.add_findings(&key, &report)?;
         }
         Ok(())
     }
@@ -113,19 +113,19 @@ impl Import {
     }
 
     async fn read_certificate(&self, summary: &Value) -> Outcome<SourceCertificate> {
-        let arn = string(summary, "/certificateArn");
-        let id = string(summary, "/certificateId");
+        let arn = str_at(summary, "/certificateArn");
+        let id = str_at(summary, "/certificateId");
         let list = operation("ListPrincipalThings", "/principals/things", "things");
         let (description, things, policies) = join3(
             Box::pin(self.source.describe(DESCRIBE_CERTIFICATE, id)),
-            Box::pin(self.source.all(list, &[arn])),
+            Box::pin(self.source.list_all(list, &[arn])),
             Box::pin(self.attached_policies(arn)),
         )
         .await;
 
         let description = description?;
         Ok(SourceCertificate {
-            pem: string(&description, "/certificatePem").to_owned(),
+            pem: str_at(&description, "/certificatePem").to_owned(),
             status: status_of(&description),
             things: names_at(&things?, ""),
             policies: policies?,
@@ -283,7 +283,7 @@ fn unfit_for_inline(
 
 /// A certificate in a transfer between accounts is inactive.
 fn status_of(certificate: &Value) -> Status {
-    string(certificate, "/status")
+    str_at(certificate, "/status")
         .parse()
         .unwrap_or(Status::Inactive)
 }

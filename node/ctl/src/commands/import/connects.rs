@@ -37,7 +37,7 @@ impl Import {
         for thing in &certificate.things {
             let rejection = self
                 .connect_rejection(report, Some(thing))
-                .or_else(|| self.client_id_obstacle(certificate, report, thing));
+                .or_else(|| self.client_id_rejection(certificate, report, thing));
             if let Some(reason) = rejection
                 .as_ref()
                 .filter(|_| is_active && report.failure.is_none())
@@ -63,7 +63,9 @@ impl Import {
             self.problem(key, &detail)?;
         }
 
-        let documents = self.documents(&report.fields, None).unwrap_or_default();
+        let documents = self
+            .policy_documents(&report.fields, None)
+            .unwrap_or_default();
         let clients: Vec<_> = documents.into_iter().flat_map(allowed_client_ids).collect();
         for client in &clients {
             if client.contains(['*', '?'])
@@ -96,14 +98,14 @@ impl Import {
             return Some("it was detached in Umbel".to_owned());
         }
 
-        let documents = self.documents(&report.fields, thing)?;
+        let documents = self.policy_documents(&report.fields, thing)?;
         let policy = Policy::merge(documents.into_iter().flat_map(Policy::parse));
         let thing = thing.and_then(|thing| DeviceId::parse(thing).ok());
         (!policy.can_connect(thing.as_ref())).then(|| "no policy allows iot:Connect".to_owned())
     }
 
     /// Detects policies that allow only the names of other things. Unlike AWS, Umbel rejects those client IDs.
-    fn client_id_obstacle(
+    fn client_id_rejection(
         &self,
         certificate: &SourceCertificate,
         report: &Report,
@@ -115,7 +117,7 @@ impl Import {
         let common_name = certificate.common_name().filter(is_other);
         let replacement = common_name.as_deref().unwrap_or(COMMON_NAME);
         let mut documents: Vec<String> = self
-            .documents(&report.fields, Some(thing))?
+            .policy_documents(&report.fields, Some(thing))?
             .into_iter()
             .map(|document| document.replace(COMMON_NAME, replacement))
             .collect();
@@ -144,7 +146,11 @@ impl Import {
     }
 
     /// Returns the policies of a certificate and of its thing's groups, or `None` if a user has attached one that the source lacks.
-    fn documents<'a>(&'a self, fields: &'a Fields, thing: Option<&str>) -> Option<Vec<&'a str>> {
+    fn policy_documents<'a>(
+        &'a self,
+        fields: &'a Fields,
+        thing: Option<&str>,
+    ) -> Option<Vec<&'a str>> {
         let inherited = self.state.group_policies(THING, thing.unwrap_or_default());
         let policies =
             names_in(fields, POLICY).chain(inherited.iter().map(|name| (name.as_str(), "")));
@@ -240,7 +246,7 @@ impl Import {
         let report = self
             .submit_one(&key, Ok(Action::CheckListeners { devices }))
             .await?;
-        self.list_findings(&key, &report)
+        self.add_findings(&key, &report)
     }
 }
 

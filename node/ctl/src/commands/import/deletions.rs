@@ -12,18 +12,18 @@ use super::{
         DESCRIBE_CERTIFICATE, DESCRIBE_GROUP, DESCRIBE_TEMPLATE, GET_POLICY, GET_RULE, operation,
         read_each,
     },
-    string,
+    str_at,
 };
 use crate::commands::failure::CommandError;
 
 impl Import {
     /// Compares a collection of the cluster with the items that this run has seen.
-    pub(super) async fn deletions(
+    pub(super) async fn sync_deletions(
         &mut self,
         kind: &'static str,
         collection: &'static str,
     ) -> Outcome {
-        if self.state.position.unlisted.contains(kind) {
+        if self.state.position.unlisted_kinds.contains(kind) {
             return Ok(());
         }
 
@@ -41,7 +41,7 @@ impl Import {
         let unseen = local
             .iter()
             .filter(|item| kind != CERTIFICATE || at(item, "/origin") == Certificate::IMPORTED)
-            .map(|item| string(item, if is_paged { "/id" } else { "/name" }))
+            .map(|item| str_at(item, if is_paged { "/id" } else { "/name" }))
             .filter(|name| self.state.get(kind, name).is_none())
             .map(|name| (Key::new(kind, name), Ok(Action::CheckOrigin)))
             .collect::<Vec<_>>();
@@ -61,7 +61,7 @@ impl Import {
     async fn find_obsolete(&mut self, checks: Vec<Planned>) -> Outcome<Vec<Key>> {
         let mut obsolete = Vec::new();
         for (key, report) in self.submit(checks).await? {
-            self.list_findings(&key, &report)?;
+            self.add_findings(&key, &report)?;
             obsolete.extend(report.obsolete);
         }
         Ok(obsolete)
@@ -75,7 +75,7 @@ impl Import {
             match is_deleted {
                 Ok(true) if self.options.delete => pending.push(key),
                 Ok(true) => self.problem(
-                    &deletion_of(&key),
+                    &deletion_key(&key),
                     "the source has deleted it, and its copy still applies: add --delete unless Umbel still needs it",
                 )?,
                 Ok(false) if key.kind == SHADOW => self.warning(
@@ -85,7 +85,7 @@ impl Import {
                 Ok(false) => {
                     self.problem(&key, "the source has it, but did not list it: import again")?;
                 },
-                Err(failure) => self.problem(&deletion_of(&key), failure.detail())?,
+                Err(failure) => self.problem(&deletion_key(&key), failure.detail())?,
             }
         }
 
@@ -100,10 +100,10 @@ impl Import {
                 if report.failure.is_some() && has_progress {
                     pending.push(key);
                 } else if report.failure.is_some() || !report.warnings.is_empty() {
-                    self.list_findings(&deletion_of(&key), &report)?;
+                    self.add_findings(&deletion_key(&key), &report)?;
                 } else {
                     self.warning(
-                        &deletion_of(&key),
+                        &deletion_key(&key),
                         "the source has deleted it, and --delete applies that",
                     )?;
                     *self.state.position.deleted.entry(key.kind).or_default() += 1;
@@ -138,6 +138,6 @@ impl Import {
     }
 }
 
-fn deletion_of(key: &Key) -> Key {
+fn deletion_key(key: &Key) -> Key {
     Key::new(&format!("deletion of {}", key.kind), &key.name)
 }

@@ -47,7 +47,7 @@ impl Import {
         reports.extend(self.send_batch(&batch).await?);
 
         let mut reports = reports.into_iter().map(|report| {
-            let mut report = self.within_limits(report);
+            let mut report = self.enforce_limits(report);
             // `Rejected` deactivates dependent certificates. A limit or an old node is no reason for that.
             if let Some(Failure::Rejected(reason)) = &report.failure {
                 report.failure = Some(Failure::Skipped(reason.clone()));
@@ -70,8 +70,8 @@ impl Import {
     }
 
     /// Adds up the resources of a dry run, and rejects those for which the catalog would have no room.
-    fn within_limits(&mut self, report: Report) -> Report {
-        let planned = &mut self.state.position.planned;
+    fn enforce_limits(&mut self, report: Report) -> Report {
+        let planned = &mut self.state.position.planned_usage;
         for limit in &report.limits {
             let used = limit.used + planned.get(&limit.unit).copied().unwrap_or(0);
             if limit.needed > 0 && used + limit.needed > limit.max {

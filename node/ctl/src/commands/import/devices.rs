@@ -8,13 +8,13 @@ use super::{
     GROUP, Import, Outcome, at,
     destination::Planned,
     resources::names_at,
-    source::{operation, read_each, unless_fatal},
+    source::{operation, read_each, skip_unless_fatal},
     state::Entry,
-    string,
+    str_at,
 };
 
 impl Import {
-    pub(super) async fn things(&mut self) -> Outcome {
+    pub(super) async fn import_things(&mut self) -> Outcome {
         let mut page = self
             .next_page(operation("ListThings", "/things?maxResults=250", "things"))
             .await?;
@@ -24,7 +24,7 @@ impl Import {
             Box::pin(self.copy_things(&page)).await?;
             page.retain(|thing| {
                 self.state
-                    .dependency(THING, string(thing, "/thingName"))
+                    .dependency(THING, str_at(thing, "/thingName"))
                     .is_ok()
             });
         }
@@ -38,7 +38,7 @@ impl Import {
             if key.kind == SHADOW {
                 self.count(&key, &report)?;
             } else {
-                self.list_findings(&key, &report)?;
+                self.add_findings(&key, &report)?;
                 obsolete.extend(report.obsolete);
             }
         }
@@ -48,13 +48,13 @@ impl Import {
     async fn list_new_things(&mut self, page: &[Value]) -> Outcome {
         let checks = page.iter().map(|thing| {
             (
-                Key::new(THING, string(thing, "/thingName")),
+                Key::new(THING, str_at(thing, "/thingName")),
                 Ok(Action::CheckOrigin),
             )
         });
 
         for (key, report) in self.submit(checks.collect()).await? {
-            self.list_findings(&key, &report)?;
+            self.add_findings(&key, &report)?;
             if report.failure.is_none() && !report.obsolete.contains(&key) {
                 self.problem(
                     &key,
@@ -70,7 +70,7 @@ impl Import {
         let memberships = read_each(&names, |name| self.read_memberships(name)).await?;
         let planned = page.iter().zip(memberships).map(|(thing, groups)| {
             let action = groups.and_then(|groups| self.plan_thing(thing, groups));
-            (Key::new(THING, string(thing, "/thingName")), action)
+            (Key::new(THING, str_at(thing, "/thingName")), action)
         });
         let planned = planned.collect();
 
@@ -94,7 +94,7 @@ impl Import {
             "thingGroups",
         );
         Ok(names_at(
-            &self.source.all(list, &[thing]).await?,
+            &self.source.list_all(list, &[thing]).await?,
             "/groupName",
         ))
     }
@@ -119,26 +119,26 @@ impl Import {
 
     /// Plans each shadow of a thing, and the search for deleted ones. An unreadable shadow is not deleted.
     async fn read_shadows(&self, thing: &Value) -> Outcome<Vec<Planned>> {
-        let name = string(thing, "/thingName");
+        let name = str_at(thing, "/thingName");
         let list = operation(
             "ListNamedShadowsForThing",
             "/api/things/shadow/ListNamedShadowsForThing/{}?pageSize=100",
             "results",
         );
         let (shadow_names, classic) = join(
-            Box::pin(self.source.all(list, &[name])),
+            Box::pin(self.source.list_all(list, &[name])),
             Box::pin(self.source.shadow(name)),
         )
         .await;
 
-        let shadow_names = unless_fatal(shadow_names)?;
+        let shadow_names = skip_unless_fatal(shadow_names)?;
         let mut documents = Vec::new();
         for shadow in shadow_names.iter().flatten() {
-            let path = format!("{name}/{}", string(shadow, ""));
-            let document = unless_fatal(self.source.shadow(&path).await)?;
+            let path = format!("{name}/{}", str_at(shadow, ""));
+            let document = skip_unless_fatal(self.source.shadow(&path).await)?;
             documents.push((path, document));
         }
-        documents.push((name.to_owned(), unless_fatal(classic)?));
+        documents.push((name.to_owned(), skip_unless_fatal(classic)?));
 
         let mut planned = Vec::new();
         let mut present = Vec::new();

@@ -39,7 +39,7 @@ impl Import {
             .map_err(state_error)
     }
 
-    pub(super) fn list_findings(&mut self, key: &Key, report: &Report) -> Outcome {
+    pub(super) fn add_findings(&mut self, key: &Key, report: &Report) -> Outcome {
         if let Some(failure) = &report.failure {
             self.problem(key, failure.detail())?;
         }
@@ -54,7 +54,7 @@ impl Import {
 
     /// Lists the findings of an item, and counts it if it is imported.
     pub(super) fn count(&mut self, key: &Key, report: &Report) -> Outcome {
-        self.list_findings(key, report)?;
+        self.add_findings(key, report)?;
         if report.failure.is_none() {
             let position = &mut self.state.position;
             let count = position.counts.entry(key.kind.clone()).or_default();
@@ -97,8 +97,8 @@ impl Import {
         match position.problems {
             0 => Ok(stdout_output(output)),
             count => Err(CommandError::Unsuccessful {
-                shown: output,
-                why: format!(
+                output,
+                reason: format!(
                     "{count} item(s) need attention; {} lists all of them",
                     state.problems.path.display()
                 ),

@@ -49,30 +49,30 @@ type Step = fn(&mut Import) -> LocalBoxFuture<'_, Outcome>;
 const STEPS: &[Step] = &[
     |import| Box::pin(import.check_release()),
     |import| Box::pin(import.choose_policy_storage()),
-    |import| Box::pin(import.policies()),
-    |import| Box::pin(import.types()),
-    |import| Box::pin(import.groups()),
-    |import| Box::pin(import.templates()),
-    |import| Box::pin(import.things()),
+    |import| Box::pin(import.import_policies()),
+    |import| Box::pin(import.import_types()),
+    |import| Box::pin(import.import_groups()),
+    |import| Box::pin(import.import_templates()),
+    |import| Box::pin(import.import_things()),
     |import| Box::pin(import.collect_withdrawals()),
     |import| Box::pin(import.collect_deleted_certificates()),
-    |import| Box::pin(import.certificates()),
+    |import| Box::pin(import.import_certificates()),
     |import| Box::pin(import.delete_inlined_policies()),
     |import| Box::pin(import.events()),
-    |import| Box::pin(import.rules()),
-    |import| Box::pin(import.deletions(RULE, "rules")),
-    |import| Box::pin(import.deletions(TEMPLATE, "templates")),
-    |import| Box::pin(import.deletions(CERTIFICATE, "certificates")),
-    |import| Box::pin(import.deletions(THING, "devices")),
-    |import| Box::pin(import.deletions(GROUP, "groups")),
-    |import| Box::pin(import.deletions(TYPE, "types")),
-    |import| Box::pin(import.deletions(POLICY, "policies")),
+    |import| Box::pin(import.import_rules()),
+    |import| Box::pin(import.sync_deletions(RULE, "rules")),
+    |import| Box::pin(import.sync_deletions(TEMPLATE, "templates")),
+    |import| Box::pin(import.sync_deletions(CERTIFICATE, "certificates")),
+    |import| Box::pin(import.sync_deletions(THING, "devices")),
+    |import| Box::pin(import.sync_deletions(GROUP, "groups")),
+    |import| Box::pin(import.sync_deletions(TYPE, "types")),
+    |import| Box::pin(import.sync_deletions(POLICY, "policies")),
     |import| Box::pin(import.list_unsupported_resources()),
     |import| Box::pin(import.list_offline_devices()),
 ];
 const SHADOW_STEPS: &[Step] = &[
     |import| Box::pin(import.check_release()),
-    |import| Box::pin(import.things()),
+    |import| Box::pin(import.import_things()),
 ];
 
 /// Subcommands of `umbel import`.
@@ -244,6 +244,6 @@ fn at<'a>(value: &'a Value, pointer: &str) -> &'a Value {
         .unwrap_or_default()
 }
 
-fn string<'a>(value: &'a Value, pointer: &str) -> &'a str {
+fn str_at<'a>(value: &'a Value, pointer: &str) -> &'a str {
     at(value, pointer).as_str().unwrap_or_default()
 }

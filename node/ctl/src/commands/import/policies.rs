@@ -12,7 +12,7 @@ use super::{
     Import, Outcome, POLICY, at,
     source::{GET_POLICY, Operation, operation, read_each},
     state::Entry,
-    string,
+    str_at,
 };
 
 const LIST: Operation = operation("ListPolicies", "/policies?pageSize=250", "policies");
@@ -72,18 +72,18 @@ impl Import {
         // An inline copy would hide the changes that users have made to the catalog policy.
         for policy in self.local_list("policies").await? {
             self.remember(
-                Key::new(EXISTING, string(&policy, "/name")),
+                Key::new(EXISTING, str_at(&policy, "/name")),
                 Entry::Policy(at(&policy, "/spec").to_string()),
             )?;
         }
         Ok(())
     }
 
-    pub(super) async fn policies(&mut self) -> Outcome {
+    pub(super) async fn import_policies(&mut self) -> Outcome {
         let page = self.next_page(LIST).await?;
         let names = page
             .iter()
-            .map(|summary| string(summary, "/policyName").to_owned());
+            .map(|summary| str_at(summary, "/policyName").to_owned());
         let names: Vec<_> = names.filter(|name| name != NO_PERMISSIONS_POLICY).collect();
         let placements = read_each(&names, |name| self.belongs_in_catalog(name)).await?;
 
@@ -130,7 +130,7 @@ impl Import {
         let document = self.source.describe(GET_POLICY, name).await?;
         let parse = |text: &str| serde_json::from_str::<Value>(text).ok();
         Ok(
-            policy::import(string(&document, ""), self.run.source.arn_scope())
+            policy::import(str_at(&document, ""), self.run.source.arn_scope())
                 .is_ok_and(|policy| parse(&policy.document) == parse(stored)),
         )
     }
@@ -153,7 +153,7 @@ impl Import {
             .map(|(name, _)| (Key::new(POLICY, name), Ok(Action::DeleteInlined)))
             .collect();
         for (key, report) in self.submit(planned).await? {
-            self.list_findings(&key, &report)?;
+            self.add_findings(&key, &report)?;
         }
         Ok(())
     }
@@ -198,7 +198,7 @@ impl Import {
     ) -> Outcome<Vec<Result<ImportedPolicy, Failure>>> {
         let documents = read_each(names, |name| self.source.describe(GET_POLICY, name)).await?;
         let policies = documents.into_iter().map(|document| {
-            policy::import(string(&document?, ""), self.run.source.arn_scope())
+            policy::import(str_at(&document?, ""), self.run.source.arn_scope())
                 .map_err(Failure::rejected)
         });
         Ok(policies.collect())
@@ -242,10 +242,10 @@ impl Import {
     /// Lists the source's names of the policies of a certificate or group.
     pub(super) async fn attached_policies(&self, arn: &str) -> Outcome<Vec<String>> {
         let list = operation("ListAttachedPolicies", "/attached-policies/{}", "policies");
-        let attached = self.source.all(list, &[arn]).await?;
+        let attached = self.source.list_all(list, &[arn]).await?;
         let names = attached
             .iter()
-            .map(|policy| string(policy, "/policyName").to_owned());
+            .map(|policy| str_at(policy, "/policyName").to_owned());
         Ok(names.filter(|name| name != NO_PERMISSIONS_POLICY).collect())
     }
 

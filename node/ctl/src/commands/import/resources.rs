@@ -15,10 +15,11 @@ use super::{
     policies::policy_name,
     rules::RulePlan,
     source::{
-        DESCRIBE_GROUP, DESCRIBE_TEMPLATE, GET_RULE, Operation, operation, read_each, unless_fatal,
+        DESCRIBE_GROUP, DESCRIBE_TEMPLATE, GET_RULE, Operation, operation, read_each,
+        skip_unless_fatal,
     },
     state::Entry,
-    string,
+    str_at,
 };
 use crate::commands::failure::CommandError;
 
@@ -35,7 +36,7 @@ impl SourceGroup {
 }
 
 impl Import {
-    pub(super) async fn types(&mut self) -> Outcome {
+    pub(super) async fn import_types(&mut self) -> Outcome {
         let page = self
             .next_page(operation(
                 "ListThingTypes",
@@ -49,7 +50,7 @@ impl Import {
                 "searchable": at(summary, "/thingTypeProperties/searchableAttributes"),
                 "deprecated": (at(summary, "/thingTypeMetadata/deprecated") == true).then_some(true),
             });
-            (Key::new(TYPE, string(summary, "/thingTypeName")), Ok(resource(&spec, Vec::new())))
+            (Key::new(TYPE, str_at(summary, "/thingTypeName")), Ok(resource_action(&spec, Vec::new())))
         });
 
         for (key, report) in self.submit(planned.collect()).await? {
@@ -58,13 +59,13 @@ impl Import {
         Ok(())
     }
 
-    pub(super) async fn groups(&mut self) -> Outcome {
+    pub(super) async fn import_groups(&mut self) -> Outcome {
         let list = operation(
             "ListThingGroups",
             "/thing-groups?maxResults=250",
             "thingGroups",
         );
-        let names = names_at(&self.source.all(list, &[]).await?, "/groupName");
+        let names = names_at(&self.source.list_all(list, &[]).await?, "/groupName");
         let groups = read_each(&names, |name| self.read_group(name)).await?;
 
         let mut waiting = Vec::new();
@@ -97,7 +98,7 @@ impl Import {
     async fn read_group(&self, name: &str) -> Outcome<SourceGroup> {
         let description = self.source.describe(DESCRIBE_GROUP, name).await?;
         let policies = if at(&description, "/queryString").is_null() {
-            self.attached_policies(string(&description, "/thingGroupArn"))
+            self.attached_policies(str_at(&description, "/thingGroupArn"))
                 .await?
         } else {
             Vec::new()
@@ -131,7 +132,7 @@ impl Import {
                             "query": at(&group.description, "/queryString"),
                             "policies": policies,
                         });
-                        Ok(resource(&spec, dependencies))
+                        Ok(resource_action(&spec, dependencies))
                     });
             actions.push((Key::new(GROUP, &group.name), action));
         }
@@ -158,7 +159,7 @@ impl Import {
         Ok(())
     }
 
-    pub(super) async fn templates(&mut self) -> Outcome {
+    pub(super) async fn import_templates(&mut self) -> Outcome {
         let list = operation(
             "ListProvisioningTemplates",
             "/provisioning-templates?maxResults=250",
@@ -185,7 +186,7 @@ impl Import {
         key: &Key,
         template: &Value,
     ) -> Outcome<Result<Action, Failure>> {
-        let mut document: Value = match serde_json::from_str(string(template, "/templateBody")) {
+        let mut document: Value = match serde_json::from_str(str_at(template, "/templateBody")) {
             Ok(document) => document,
             Err(error) => {
                 return Ok(Err(Failure::Rejected(format!(
@@ -211,7 +212,7 @@ impl Import {
                         warnings: cleaned.warnings,
                         ..Report::default()
                     };
-                    self.list_findings(key, &report)?;
+                    self.add_findings(key, &report)?;
                     *inline_policy = cleaned.document;
                 },
                 Ok(None) => {},
@@ -237,7 +238,7 @@ impl Import {
         Ok(self
             .catalog_policies(&policies)
             .await?
-            .map(|dependencies| resource(&spec, dependencies)))
+            .map(|dependencies| resource_action(&spec, dependencies)))
     }
 
     pub(super) async fn events(&mut self) -> Outcome {
@@ -248,7 +249,7 @@ impl Import {
         );
         let switches = match self.source.get(describe, &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => return Ok(()),
-            result => unless_fatal(result)?,
+            result => skip_unless_fatal(result)?,
         };
 
         let action = switches.map(|switches| {
@@ -259,7 +260,7 @@ impl Import {
             let spec: Map<_, _> = enabled
                 .map(|name| (name.to_owned(), Value::Bool(true)))
                 .collect();
-            resource(&Value::Object(spec), Vec::new())
+            resource_action(&Value::Object(spec), Vec::new())
         });
 
         let key = Key::new("setting", EVENTS_SETTING);
@@ -270,16 +271,16 @@ impl Import {
         let enabled = report.fields.iter().filter(|(_, value)| *value == "true");
         self.state.position.events = enabled.map(|(name, _)| name.to_uppercase()).collect();
         if report.fields.is_empty() {
-            return self.list_findings(&key, &report);
+            return self.add_findings(&key, &report);
         }
         self.count(&key, &report)
     }
 
-    pub(super) async fn rules(&mut self) -> Outcome {
+    pub(super) async fn import_rules(&mut self) -> Outcome {
         let sinks = self.local_list("sinks").await?;
         let sinks: Vec<_> = sinks
             .iter()
-            .map(|sink| (string(sink, "/name").to_owned(), at(sink, "/spec").clone()))
+            .map(|sink| (str_at(sink, "/name").to_owned(), at(sink, "/spec").clone()))
             .collect();
 
         let list = operation("ListTopicRules", "/rules?maxResults=250", "rules");
@@ -296,7 +297,7 @@ impl Import {
             });
             let action = plan
                 .as_ref()
-                .map(|plan| resource(&plan.spec, Vec::new()))
+                .map(|plan| resource_action(&plan.spec, Vec::new()))
                 .map_err(Failure::clone);
             planned.push((Key::new(RULE, name), action));
             plans.push(plan.unwrap_or_default());
@@ -331,7 +332,7 @@ impl Import {
         let mut plans_by_sink = BTreeMap::<_, Vec<usize>>::new();
         for (index, plan) in plans.iter().enumerate() {
             for action in aws::actions(&plan.spec) {
-                let sink = string(action, "/sink");
+                let sink = str_at(action, "/sink");
                 let is_testable = sinks
                     .iter()
                     .any(|(name, spec)| name == sink && at(spec, "/type") != "webhook");
@@ -412,14 +413,14 @@ impl Import {
 
     /// Lists resources that devices can connect without. A source that does not know the call has none.
     async fn optional_list(&mut self, kind: &str, list: Operation) -> Outcome<Vec<Value>> {
-        match self.source.all(list, &[]).await {
+        match self.source.list_all(list, &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => {},
-            result => match unless_fatal(result)? {
+            result => match skip_unless_fatal(result)? {
                 Ok(items) => return Ok(items),
                 Err(failure) => self.problem(&Key::new("all", list.field), failure.detail())?,
             },
         }
-        self.state.position.unlisted.insert(kind.to_owned());
+        self.state.position.unlisted_kinds.insert(kind.to_owned());
         Ok(Vec::new())
     }
 }
@@ -442,7 +443,7 @@ fn default_policies(template: &mut Value) -> Vec<String> {
     policies
 }
 
-fn resource(spec: &Value, dependencies: Vec<Key>) -> Action {
+fn resource_action(spec: &Value, dependencies: Vec<Key>) -> Action {
     Action::Resource {
         spec: spec.to_string(),
         requires: dependencies,
@@ -451,6 +452,6 @@ fn resource(spec: &Value, dependencies: Vec<Key>) -> Action {
 
 pub(super) fn names_at(list: &[Value], pointer: &str) -> Vec<String> {
     list.iter()
-        .map(|item| string(item, pointer).to_owned())
+        .map(|item| str_at(item, pointer).to_owned())
         .collect()
 }

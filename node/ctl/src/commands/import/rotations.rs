@@ -7,7 +7,7 @@ use umbel_core::{
     import::{Action, CERTIFICATE, Key, PolicyEdit, UNATTACHED_LINK},
 };
 
-use super::{Import, Outcome, at, state::Entry, string};
+use super::{Import, Outcome, at, state::Entry, str_at};
 
 /// The journal's kind for the latest edit of a policy. The name is `POLICY THING`.
 const EDIT: &str = "policy edit";
@@ -25,7 +25,7 @@ impl Import {
         let ids: Vec<_> = page
             .iter()
             .filter(|item| at(item, "/origin") == Certificate::IMPORTED)
-            .map(|item| string(item, "/id").to_owned())
+            .map(|item| str_at(item, "/id").to_owned())
             .collect();
         Box::pin(self.remember_withdrawals(&ids)).await
     }
@@ -44,7 +44,7 @@ impl Import {
             .iter()
             .map(|id| (Key::new(CERTIFICATE, id), Ok(Action::ListEdits)));
         for (key, report) in self.submit(planned.collect()).await? {
-            self.list_findings(&key, &report)?;
+            self.add_findings(&key, &report)?;
             for link in &report.links {
                 if self.state.get(LINK, link).is_none() {
                     self.remember(Key::new(LINK, link), Entry::Withdrawal(key.name.clone()))?;

@@ -15,7 +15,7 @@ use umbel_core::{
     topic::Filter,
 };
 
-use super::{Outcome, at, string};
+use super::{Outcome, at, str_at};
 use crate::commands::failure::CommandError;
 
 /// Topics that have messages only while their event type is on.
@@ -239,7 +239,7 @@ impl RulePlan {
 
     /// A sink may have the name of a function by accident.
     fn check_function(&mut self, action: &Value, (name, sink): &NamedSink, sinks: &[NamedSink]) {
-        let arn = string(action, "/lambda/functionArn");
+        let arn = str_at(action, "/lambda/functionArn");
         // Another Umbel describes its sink actions as functions of this account.
         if arn.is_empty() || arn.contains(":000000000000:") || sink["type"] == "lambda" {
             return;
@@ -256,7 +256,7 @@ impl RulePlan {
 
         let queue = at(action, "/resource")
             .as_str()
-            .unwrap_or_else(|| string(sink, "/resource"));
+            .unwrap_or_else(|| str_at(sink, "/resource"));
         if matches!(queue.rsplit_once('.'), Some((_, "fifo"))) {
             self.problems.push(format!(
                 "the sink `{name}` cannot write to the FIFO queue {queue}: use a standard queue"
@@ -279,7 +279,7 @@ impl RulePlan {
             .as_str()
             .unwrap_or("authorization");
         for header in at(action, "/http/headers").as_array().into_iter().flatten() {
-            let header = string(header, "/key");
+            let header = str_at(header, "/key");
             let is_sent = header.eq_ignore_ascii_case("content-type")
                 || header.eq_ignore_ascii_case(auth_header)
                     && at(sink, "/authorization").is_string();

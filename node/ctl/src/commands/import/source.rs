@@ -13,7 +13,7 @@ use umbel_core::{
 };
 use umbel_pki::sigv4::{AccessKey, percent_encode};
 
-use super::{AwsArgs, Outcome, string};
+use super::{AwsArgs, Outcome, str_at};
 use crate::{
     clock,
     commands::{
@@ -77,7 +77,7 @@ pub(super) const fn operation(
 }
 
 /// Separates the failure of one item from the errors that stop the import.
-pub(super) fn unless_fatal<T>(result: Outcome<T>) -> Outcome<Result<T, Failure>> {
+pub(super) fn skip_unless_fatal<T>(result: Outcome<T>) -> Outcome<Result<T, Failure>> {
     match result {
         Err(CommandError::Refused { status, detail })
             if status != 429
@@ -99,7 +99,7 @@ pub(super) async fn read_each<'a, I, T, F: Future<Output = Outcome<T>>>(
     stream::iter(items)
         .map(read)
         .buffered(CONCURRENCY)
-        .map(unless_fatal)
+        .map(skip_unless_fatal)
         .try_collect()
         .await
 }
@@ -203,7 +203,7 @@ impl Source {
             let (page, _) = self.page(list, &[], None).await?;
             account = page
                 .first()
-                .and_then(|item| string(item, pointer).split(':').nth(4))
+                .and_then(|item| str_at(item, pointer).split(':').nth(4))
                 .map(str::to_owned);
             if account.is_some() {
                 break;
@@ -250,7 +250,7 @@ impl Source {
         let reply = self
             .call(operation("GetThingShadow", path, ""), &arguments, None)
             .await?;
-        Ok(reply.map(|reply| String::from_utf8_lossy(&reply.text).into_owned()))
+        Ok(reply.map(|reply| String::from_utf8_lossy(&reply.raw_body).into_owned()))
     }
 
     /// Returns `null` if the resource does not exist.
@@ -309,7 +309,7 @@ impl Source {
         ))
     }
 
-    pub(super) async fn all(
+    pub(super) async fn list_all(
         &self,
         operation: Operation,
         arguments: &[&str],
@@ -333,7 +333,7 @@ impl Source {
         let mut attempt = 0;
         loop {
             let planned_at = Instant::now();
-            let send_at = self.pace(operation, |rate_limit| {
+            let send_at = self.with_rate_limit(operation, |rate_limit| {
                 rate_limit.next_call_at =
                     Instant::now().max(rate_limit.next_call_at + rate_limit.interval);
                 rate_limit.next_call_at
@@ -348,7 +348,7 @@ impl Source {
                     if reply.status == 200 && reply.body.is_object()
                         || reply.status == 404 && !arguments.is_empty() =>
                 {
-                    self.pace(operation, |rate_limit| {
+                    self.with_rate_limit(operation, |rate_limit| {
                         rate_limit.interval = rate_limit.interval * 99 / 100;
                     });
                     return Ok(Some(reply).filter(|reply| reply.status == 200));
@@ -368,7 +368,7 @@ impl Source {
 
                     if reply.status == 429 || error_type.starts_with("Throttling") {
                         // Concurrent calls that are throttled together count once.
-                        self.pace(operation, |rate_limit| {
+                        self.with_rate_limit(operation, |rate_limit| {
                             if rate_limit.slowed_at <= planned_at {
                                 (rate_limit.slowed_at, rate_limit.interval) = (
                                     Instant::now(),
@@ -403,7 +403,7 @@ impl Source {
         }
     }
 
-    fn pace<T>(&self, operation: Operation, update: impl FnOnce(&mut Pace) -> T) -> T {
+    fn with_rate_limit<T>(&self, operation: Operation, update: impl FnOnce(&mut Pace) -> T) -> T {
         let now = Instant::now();
         update(
             self.rate_limits

@@ -20,7 +20,8 @@ const PAUSE_SECONDS_MAX: u64 = 3_600;
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Position {
     /// The source, the destination and the options.
-    run: String,
+    #[serde(rename = "run")]
+    run_identity: String,
     /// Unix time in seconds.
     saved_at: u64,
     /// The total length of all interruptions.
@@ -42,9 +43,11 @@ pub(super) struct Position {
     /// The enabled event types.
     pub(super) events: BTreeSet<String>,
     /// Kinds that the source did not list, so their deletions are unknown.
-    pub(super) unlisted: BTreeSet<String>,
+    #[serde(rename = "unlisted")]
+    pub(super) unlisted_kinds: BTreeSet<String>,
     /// The share of each catalog limit that a dry run has planned so far.
-    pub(super) planned: BTreeMap<String, usize>,
+    #[serde(rename = "planned")]
+    pub(super) planned_usage: BTreeMap<String, usize>,
 }
 
 impl Position {
@@ -111,12 +114,17 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn open(dir: &Path, prefix: &str, run: String, restart: bool) -> io::Result<Self> {
+    pub(super) fn open(
+        dir: &Path,
+        prefix: &str,
+        run_identity: String,
+        restart: bool,
+    ) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let path = |name: &str| dir.join(format!("{prefix}{name}"));
         let mut state = Self {
             position: Position {
-                run,
+                run_identity,
                 ..Position::default()
             },
             is_resumed: false,
@@ -135,7 +143,7 @@ impl State {
         if !restart
             && let Ok(bytes) = fs::read(&state.position_path)
             && let Ok(saved) = serde_json::from_slice::<Position>(&bytes)
-            && saved.run == state.position.run
+            && saved.run_identity == state.position.run_identity
             && saved.paused_seconds_until_now() <= PAUSE_SECONDS_MAX
             && saved
                 .file_bytes

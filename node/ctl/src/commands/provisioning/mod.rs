@@ -107,7 +107,7 @@ async fn test_template(
 
     let reasons = items(&result, "refusals").map(|rejection| text(&rejection["why"]));
     Err(CommandError::Partial {
-        shown: output,
+        output,
         status: 409,
         refused: format!(
             "the device would be refused: {}",

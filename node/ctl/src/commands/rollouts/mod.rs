@@ -127,7 +127,7 @@ async fn confirm_operation(
     operation: &str,
     style: Style,
 ) -> Result<(), CommandError> {
-    if !style.confirms || ["pause", "abort"].contains(&operation) {
+    if !style.needs_confirmation || ["pause", "abort"].contains(&operation) {
         return Ok(());
     }
 
@@ -252,7 +252,11 @@ async fn status(
     } else {
         executions.unwrap_or_default()
     };
-    let with_reasons = [executions.clone(), stalled(client, name, &rollout).await].concat();
+    let with_reasons = [
+        executions.clone(),
+        stalled_executions(client, name, &rollout).await,
+    ]
+    .concat();
     let output = style.render(&rollout, |rollout, style| {
         show::status(rollout, style) + &show::reasons(&with_reasons, style)
     });
@@ -276,14 +280,11 @@ async fn status(
         "done" | "rolled_back" => format!("rollout {name} failed on some devices"),
         state => format!("rollout {name} is {state}"),
     };
-    Err(CommandError::Unsuccessful {
-        shown: output,
-        why: reason,
-    })
+    Err(CommandError::Unsuccessful { output, reason })
 }
 
 /// Some of the executions that have a reason for waiting. The status is worth showing without them.
-async fn stalled(client: &Client, name: &str, rollout: &Value) -> Vec<Value> {
+async fn stalled_executions(client: &Client, name: &str, rollout: &Value) -> Vec<Value> {
     let waiting = [
         Status::Queued,
         Status::Sent,
@@ -316,7 +317,7 @@ async fn poll_until(
     client: &Client,
     path: &[&str],
     is_finished: impl Fn(&Value) -> bool,
-    line: impl Fn(&Value) -> String,
+    format_line: impl Fn(&Value) -> String,
 ) -> Result<Value, CommandError> {
     let backoff = Backoff {
         first: POLL_INTERVAL_MAX / 16,
@@ -329,7 +330,7 @@ async fn poll_until(
     let mut status = client.get(path, &[]).await?;
 
     while !is_finished(&status) {
-        let current_line = line(&status);
+        let current_line = format_line(&status);
         if current_line != last_line {
             drop(writeln!(stderr(), "{}", escape_text(&current_line)));
             last_line = current_line;

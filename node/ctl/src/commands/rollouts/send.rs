@@ -227,10 +227,7 @@ async fn send_to_device(
     let output = style.render(&command, show::command);
     if wait && status(&command) != Status::Succeeded.as_str() {
         let reason = format!("the command did not succeed: {}", status(&command));
-        return Err(CommandError::Unsuccessful {
-            shown: output,
-            why: reason,
-        });
+        return Err(CommandError::Unsuccessful { output, reason });
     }
     Ok(stdout_output(output))
 }
@@ -294,10 +291,7 @@ async fn roll_out(
     if count == Some(0) && client.get(&path, &[]).await.is_err() {
         let output = String::new();
         let reason = "no device matches the query".to_owned();
-        return Err(CommandError::Unsuccessful {
-            shown: output,
-            why: reason,
-        });
+        return Err(CommandError::Unsuccessful { output, reason });
     }
 
     confirm(style, &format!("This {kind} affects {devices}."))?;

@@ -34,7 +34,7 @@ fn stage(rollout: &Value) -> String {
 }
 
 /// Formats a rollout state or an execution status as a colored cell.
-fn colored(item: &Value, name: &str) -> Cell {
+fn status_cell(item: &Value, name: &str) -> Cell {
     // The outcome of a finished rollout decides the color of its state.
     let outcome = item["outcome"].as_str();
     cell(item, name).colored(
@@ -72,7 +72,7 @@ pub(super) fn rollouts(body: &Value, style: Style) -> String {
         vec![
             cell(rollout, "name"),
             cell(rollout, "action"),
-            colored(rollout, "state"),
+            status_cell(rollout, "state"),
             cell(rollout, "outcome"),
             Cell::new(&stage(rollout)),
             Cell::new(&counts(rollout)),
@@ -88,7 +88,7 @@ pub(super) fn rollouts(body: &Value, style: Style) -> String {
 pub(super) fn status(rollout: &Value, style: Style) -> String {
     let mut rows = vec![
         ("rollout", cell(rollout, "name")),
-        ("state", colored(rollout, "state")),
+        ("state", status_cell(rollout, "state")),
     ];
     for (label, name) in [
         ("outcome", "outcome"),
@@ -153,7 +153,7 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
         .map(|(count, execution)| {
             vec![
                 Cell::new(&format!("{count}{suffix}")),
-                colored(execution, "status"),
+                status_cell(execution, "status"),
                 cell(execution, "device"),
                 Cell::new(&reason(execution)),
             ]
@@ -172,7 +172,7 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
 fn table(body: &Value, style: Style, first_columns: [(&str, &str); 2]) -> String {
     let rows = items(body, "items").map(|item| {
         let rest = [
-            colored(item, "status"),
+            status_cell(item, "status"),
             cell(item, "updated_at"),
             Cell::new(&reason(item)),
         ];
@@ -209,7 +209,9 @@ pub(super) fn command(command: &Value, style: Style) -> String {
     ];
     let present = names.into_iter().filter(|name| command.get(name).is_some());
     pairs(
-        present.map(|name| (name, colored(command, name))).collect(),
+        present
+            .map(|name| (name, status_cell(command, name)))
+            .collect(),
         style.is_colored,
     )
 }

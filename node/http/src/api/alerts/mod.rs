@@ -386,7 +386,7 @@ fn paged_listing(
 
     Ok(AlertListQuery {
         name: name.map_err(invalid_name)?,
-        after: parameters.after(|key| {
+        after: parameters.parse_cursor(|key| {
             let (is_open, id) = key.split_once('.')?;
             Some((is_open.parse().ok()?, id.parse().ok()?))
         })?,

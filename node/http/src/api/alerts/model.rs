@@ -89,7 +89,7 @@ impl From<alerts::Alert> for Alert {
         let timeline = alert.timeline.into_iter().map(|step| AlertStep {
             at: step.at.into(),
             state: step.state.as_str(),
-            by: step.by,
+            by: step.author,
             detail: step.detail,
         });
 
@@ -98,8 +98,8 @@ impl From<alerts::Alert> for Alert {
             rule: alert.rule.into(),
             severity: alert.severity.as_str(),
             state,
-            group: alert.by.is_some().then_some(alert.group),
-            by: alert.by,
+            group: alert.group_by.is_some().then_some(alert.group),
+            by: alert.group_by,
             summary: evidence.summary,
             description: alert.description,
             count: evidence.count,

@@ -136,7 +136,7 @@ pub(crate) async fn preview(
             .map(Into::into)
             .collect(),
         metric_devices: preview.metric_devices,
-        incomplete: preview.evaluation.incomplete,
+        incomplete: preview.evaluation.incomplete_reason,
     };
     Ok((Extension(audit::Change::Nothing), Json(preview)))
 }

@@ -92,7 +92,7 @@ pub(super) async fn list(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let filter = filter(&parameters)?;
-    let before = parameters.after(AuditId::parse)?;
+    let before = parameters.parse_cursor(AuditId::parse)?;
     let limit = parameters.limit()?;
 
     let accept = headers.get(header::ACCEPT);
@@ -136,7 +136,7 @@ pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
 
     let query: AuditFilterParams = parameters.parse()?;
     Ok(Filter {
-        by: query.by.text,
+        caller: query.by.text,
         kind: query.kind.text.map(|kind| singular(&kind)),
         name: query.name.text,
         device: query.device.text,
@@ -160,7 +160,7 @@ fn export(
         before,
         is_at_end: false,
         remaining: limit.unwrap_or(usize::MAX),
-        missing: Vec::new(),
+        missing_shards: Vec::new(),
         _permit: context.stream_slot(principal)?,
     };
 
@@ -176,7 +176,7 @@ struct Export {
     before: Option<AuditId>,
     is_at_end: bool,
     remaining: usize,
-    missing: Vec<ShardId>,
+    missing_shards: Vec<ShardId>,
     _permit: Permit,
 }
 
@@ -185,9 +185,9 @@ impl Export {
     fn lines(self) -> impl Stream<Item = Result<Bytes, Refused>> + Send {
         stream::try_unfold(self, async |mut export| {
             if export.is_at_end {
-                let missing = std::mem::take(&mut export.missing);
-                let last = json!({ "missing_shards": numbers(&missing) });
-                return Ok((!missing.is_empty()).then(|| (line(&last), export)));
+                let missing_shards = std::mem::take(&mut export.missing_shards);
+                let trailer = json!({ "missing_shards": numbers(&missing_shards) });
+                return Ok((!missing_shards.is_empty()).then(|| (line(&trailer), export)));
             }
 
             let limit = export.remaining.min(PAGE_MAX);
@@ -203,8 +203,8 @@ impl Export {
             export.before = page.next;
             export.is_at_end = page.next.is_none() || export.remaining == 0;
             for shard in page.missing {
-                if !export.missing.contains(&shard) {
-                    export.missing.push(shard);
+                if !export.missing_shards.contains(&shard) {
+                    export.missing_shards.push(shard);
                 }
             }
 

@@ -64,7 +64,7 @@ pub(super) struct AuditEntry {
 
 impl From<Entry> for AuditEntry {
     fn from(entry: Entry) -> Self {
-        let (proof, proof_id) = match entry.proof {
+        let (proof, proof_id) = match entry.credential {
             audit::AuditCredential::Nothing => ("nothing", None),
             audit::AuditCredential::Local => ("local", None),
             audit::AuditCredential::Session(id) => ("session", Some(id)),
@@ -74,13 +74,13 @@ impl From<Entry> for AuditEntry {
         let json = |part: Option<String>| part.and_then(|part| RawValue::from_string(part).ok());
 
         Self {
-            id: entry.stamp.text(),
-            at: entry.stamp.at.into(),
-            by: entry.by,
+            id: entry.id.text(),
+            at: entry.id.at.into(),
+            by: entry.caller,
             proof,
             proof_id,
             address: entry.address.map(|address| address.to_string()),
-            request_id: entry.request,
+            request_id: entry.request_id,
             verb: entry.verb,
             kind: entry.kind,
             name: entry.name,

@@ -91,7 +91,7 @@ struct CameraEventParams {
     #[param(value_type = u16, minimum = 1, maximum = 1000, default = 50, required = false)]
     limit: Option<String>,
     /// The cursor from the `Link` header of the previous page.
-    #[expect(dead_code, reason = "`Parameters::after` parses it")]
+    #[expect(dead_code, reason = "`Parameters::parse_cursor` parses it")]
     cursor: Option<String>,
 }
 
@@ -158,7 +158,7 @@ pub(super) async fn list(
         .limit
         .as_deref()
         .map_or(Ok(LIMIT_DEFAULT), |_| parameters.limit())?;
-    let before = parameters.after(|key| key.parse().ok())?;
+    let before = parameters.parse_cursor(|key| key.parse().ok())?;
     let page = EventService::from_backend(services)?
         .list(&scope, filter, before, limit)
         .await?;
@@ -186,8 +186,8 @@ pub(super) async fn list(
 
 impl CameraEvent {
     fn from_event(event: &Event, name: Option<&str>) -> Self {
-        let details = &event.known;
-        let data = event.known.data.fields();
+        let details = &event.merged;
+        let data = event.merged.data.fields();
         let text = |name| data.get(name).and_then(Value::as_str).map(str::to_owned);
         let time_range = details
             .at

@@ -200,7 +200,7 @@ pub(super) async fn settings(
 
     Ok(Json(CameraSettings {
         success: true,
-        settings: Member::Object(command.effective(&desired)).into(),
+        settings: Member::Object(command.effective_values(&desired)).into(),
     }))
 }
 

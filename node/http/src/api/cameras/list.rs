@@ -75,7 +75,7 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let after = parameters.after(|key| DeviceId::parse(key).ok())?;
+    let after = parameters.parse_cursor(|key| DeviceId::parse(key).ok())?;
     let limit = parameters
         .first_value("limit")
         .map_or(Ok(PAGE_MAX), |_| parameters.limit())?;
@@ -157,7 +157,7 @@ impl Camera {
             last_seen: device.last_seen.map(Timestamp::seconds),
             firmware_version: derived("firmware"),
             activity_24h,
-            rtsp_url: attributes.free.get("rtsp_url").cloned(),
+            rtsp_url: attributes.free_form.get("rtsp_url").cloned(),
         }
     }
 }

@@ -61,7 +61,7 @@ pub(super) fn media_path(kind: &str, event: &EventId) -> String {
 }
 
 fn segments(event: &Event) -> Vec<(u64, &str)> {
-    cameras::segments(event.known.attachments.keys().map(String::as_str))
+    cameras::segments(event.merged.attachments.keys().map(String::as_str))
 }
 
 pub(super) fn has_recording(event: &Event) -> bool {
@@ -69,7 +69,7 @@ pub(super) fn has_recording(event: &Event) -> bool {
 }
 
 fn has_picture(event: &Event) -> bool {
-    event.known.attachments.contains_key(THUMBNAIL)
+    event.merged.attachments.contains_key(THUMBNAIL)
 }
 
 /// A predicate that an event must satisfy, and the name used in the 404 message.
@@ -110,7 +110,7 @@ async fn respond(
     name: &str,
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
-    let attachment = event.known.attachments.get(name);
+    let attachment = event.merged.attachments.get(name);
     let attachment =
         attachment.ok_or_else(|| Problem::not_found("file", &truncate_for_display(name)))?;
     download::respond(
@@ -181,7 +181,7 @@ pub(super) async fn playlist(
         .as_deref()
         .map(|_| format!("?camera_id={}", event.device));
     let camera_param = camera_param.unwrap_or_default();
-    let details = &event.known;
+    let details = &event.merged;
     let key = details
         .attachments
         .contains_key(KEY)

@@ -44,11 +44,11 @@ impl Definition {
     pub(super) fn read(
         headers: &HeaderMap,
         body: &[u8],
-        accepted: &[&str],
+        media_types: &[&str],
         kind: Kind,
         name: Option<&Name>,
     ) -> Result<Self, Problem> {
-        let mut fields = body::object(headers, body, accepted)?;
+        let mut fields = body::object(headers, body, media_types)?;
         check_fields(&fields)?;
 
         let invalid = |pointer: &str, detail: String| Problem::invalid(pointer, "invalid", detail);
@@ -145,7 +145,7 @@ pub(super) fn conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
         Condition::OneOf(revisions) => RevisionMatch::OneOf(revisions),
     };
     Ok(Conditions {
-        matches: preconditions.if_match.map(to_revision_match),
-        differs: preconditions.if_none_match.map(to_revision_match),
+        if_match: preconditions.if_match.map(to_revision_match),
+        if_none_match: preconditions.if_none_match.map(to_revision_match),
     })
 }

@@ -117,7 +117,7 @@ async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
-    let after = parameters.after(|key| Name::parse(key).ok())?;
+    let after = parameters.parse_cursor(|key| Name::parse(key).ok())?;
     let page = queries::list(&context.services, &scope, kind, after.as_ref(), limit).await?;
     let last = page.next.as_ref().map(Name::as_str);
 
@@ -209,11 +209,11 @@ async fn get(
     let stored = stored.ok_or_else(|| {
         let is_hidden = read(&context, |catalog| catalog.get(kind, &name).is_some());
         if is_hidden {
-            return unknown(kind, &name);
+            return resource_not_found(kind, &name);
         }
         let location = configured::describe_location(&context, kind, &name);
         location.map_or_else(
-            || unknown(kind, &name),
+            || resource_not_found(kind, &name),
             |detail| Problem::new(ProblemKind::NotFound).with_detail(detail),
         )
     })?;
@@ -352,7 +352,7 @@ async fn revisions(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<AnyRevisions>, Problem> {
     let current = queries::find(&context.services, &scope, kind, &name).await?;
-    let current = current.ok_or_else(|| unknown(kind, &name))?;
+    let current = current.ok_or_else(|| resource_not_found(kind, &name))?;
 
     let older =
         queries::revisions_before(&context.services, &scope, kind, &name, current.revision).await?;
@@ -391,7 +391,7 @@ pub(super) fn read<T>(context: &Context, read: impl FnOnce(&Catalog) -> T) -> T 
     context.services.catalog.read(read)
 }
 
-fn unknown(kind: Kind, name: &Name) -> Problem {
+fn resource_not_found(kind: Kind, name: &Name) -> Problem {
     Problem::not_found(kind.singular(), name.as_str())
 }
 
@@ -400,9 +400,9 @@ pub(super) fn problem(error: Refused, conditions: &Conditions) -> Problem {
     let detail = error.to_string();
     let problem_kind = match error {
         Refused::Rejected(change_error) => match change_error {
-            ChangeError::NotFound(kind, name) => return unknown(kind, &name),
+            ChangeError::NotFound(kind, name) => return resource_not_found(kind, &name),
             ChangeError::Condition { current } => {
-                let header = match conditions.matches {
+                let header = match conditions.if_match {
                     Some(_) => "If-Match",
                     None => "If-None-Match",
                 };
@@ -418,7 +418,7 @@ pub(super) fn problem(error: Refused, conditions: &Conditions) -> Problem {
                 ..
             } => {
                 let mut problem = Problem::new(ProblemKind::Conflict).with_detail(detail);
-                problem.dependents = dependents::of_resources(dependent_resources);
+                problem.dependents = dependents::resources_as_dependents(dependent_resources);
                 return problem;
             },
             ChangeError::Exists(..)

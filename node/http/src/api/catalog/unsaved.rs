@@ -10,7 +10,7 @@ use umbel_core::{
 };
 use umbel_services::access::{Grantor, Principal};
 
-use super::{problem, read, unknown};
+use super::{problem, read, resource_not_found};
 use crate::{api::Context, problem::Problem};
 
 /// Runs the checks of a PUT, and returns the resource that it would store.
@@ -27,7 +27,7 @@ pub(in crate::api) async fn validate(
         name: name.clone(),
         verb: Verb::Replace(Value::Object(spec).to_string()),
         conditions: Conditions::default(),
-        by: principal.name.to_string(),
+        caller: principal.name.to_string(),
     };
     Grantor::new(services, &principal.permissions).check(Grant::Test(&change))?;
 
@@ -41,5 +41,5 @@ pub(in crate::api) async fn validate(
     });
     resource
         .map_err(|error| to_problem(error.into()))?
-        .ok_or_else(|| unknown(kind, name))
+        .ok_or_else(|| resource_not_found(kind, name))
 }

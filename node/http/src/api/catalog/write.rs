@@ -85,7 +85,7 @@ impl ChangeContext {
                 name,
                 verb,
                 conditions,
-                by: self.author,
+                caller: self.author,
             },
             permissions: self.permissions,
             dry_run: self.dry_run,
@@ -161,10 +161,10 @@ impl ChangeContext {
         PathParams(ResourcePath { name }): PathParams<ResourcePath>,
         headers: &HeaderMap,
         body: &[u8],
-        accepted: &[&str],
+        media_types: &[&str],
         verb: fn(String) -> Verb,
     ) -> Result<ChangeRequest, Problem> {
-        let definition = Definition::read(headers, body, accepted, self.kind, Some(&name))?;
+        let definition = Definition::read(headers, body, media_types, self.kind, Some(&name))?;
         Ok(self.into_request(name, verb(definition.spec), conditions(headers)?))
     }
 }
@@ -238,7 +238,7 @@ async fn keep_attachments_effective(context: &Context, change: &Change) -> Resul
         return Err(Problem::new(ProblemKind::Conflict).with_detail(detail));
     }
 
-    let result = policies::ensure_placeholder(services, &change.by).await;
+    let result = policies::ensure_placeholder(services, &change.caller).await;
     result.map_err(|error| problem(error, &change.conditions))
 }
 
@@ -273,7 +273,7 @@ async fn evaluate_dry_run(
 
     let mut body = AnyResource::new(kind, name, &resource);
     body.warnings = queries::warnings(&context.services, scope, kind, name, &resource).await;
-    if let Some(rollout) = read(context, |catalog| catalog.rollout_of(name, &resource)) {
+    if let Some(rollout) = read(context, |catalog| catalog.parse_rollout(name, &resource)) {
         body.device_count = count_targets(context, &rollout).await;
     }
     Ok((status, Json(body)).into_response())

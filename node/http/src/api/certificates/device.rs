@@ -47,7 +47,7 @@ pub(crate) async fn list(
         device: Some(id),
         ..Filter::default()
     };
-    let after = parameters.after(|key| key.parse().ok())?;
+    let after = parameters.parse_cursor(|key| key.parse().ok())?;
     let certificates = &context.services.certificates;
     let page = certificates
         .list(&Scope::UNRESTRICTED, filter, after, parameters.limit()?)

@@ -127,8 +127,8 @@ pub(super) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = filter(&parameters)?;
-    let after = parameters.after(|key| key.parse().ok())?;
+    let filter = parse_filter(&parameters)?;
+    let after = parameters.parse_cursor(|key| key.parse().ok())?;
     let certificates = &context.services.certificates;
     let page = certificates
         .list(&scope, filter, after, parameters.limit()?)
@@ -165,7 +165,7 @@ pub(super) async fn expiry(
     let expiries = context
         .services
         .certificates
-        .expiries_by_month(scope, filter(&parameters)?);
+        .expiries_by_month(scope, parse_filter(&parameters)?);
     let expiries = expiries.await?.into_iter();
     let months = expiries
         .map(|(month, count)| (month.to_string(), count))
@@ -244,23 +244,27 @@ pub(super) async fn register(
     let id = requested.id;
 
     // To assign the certificate to another device than it names, the caller needs both in scope.
-    let as_named = Certificate {
+    let with_named_device = Certificate {
         device: named_device.or_else(|| requested.device.clone()),
         ..requested.clone()
     };
     let existing = certificates.get(id).await?;
-    let related = existing.iter().cloned().chain([as_named]).collect();
+    let related = existing
+        .iter()
+        .cloned()
+        .chain([with_named_device])
+        .collect();
     let registration = certificates
         .prepare_registration(&scope, requested.clone(), related)
         .await?;
 
     grantor.check_common_name(&requested.common_name)?;
     // A certificate that names its device authenticates that device without a record.
-    let assigned = requested
+    let assigned_device = requested
         .device
         .as_ref()
         .filter(|id| id.as_str() != requested.common_name);
-    if let Some(device) = assigned {
+    if let Some(device) = assigned_device {
         grantor
             .check_assignment(existing.as_ref().unwrap_or(&requested), device)
             .await?;
@@ -444,7 +448,7 @@ pub(super) async fn find_in_scope(
     certificate.ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))
 }
 
-fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
+fn parse_filter(parameters: &Parameters) -> Result<Filter, Problem> {
     parameters.reject_repeats_except(&["status"])?;
     let malformed = |name: &str, error: &dyn std::fmt::Display| {
         Problem::invalid(format!("query:{name}"), "malformed", error.to_string())
@@ -472,8 +476,8 @@ fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
         issuer: issuer.map_err(|error: umbel_core::certificates::CertificateIdError| {
             malformed("issuer", &error)
         })?,
-        ends_from: time("ends_from", query.ends_from.as_deref())?,
-        ends_before: time("ends_before", query.ends_before.as_deref())?,
+        expires_from: time("ends_from", query.ends_from.as_deref())?,
+        expires_before: time("ends_before", query.ends_before.as_deref())?,
         policy: policy.map_err(|error| malformed("policy", &error))?,
     })
 }

@@ -53,7 +53,7 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let after = parameters.after(|key| ClientId::parse(key).ok())?;
+    let after = parameters.parse_cursor(|key| ClientId::parse(key).ok())?;
     let services = &context.services;
     let limit = parameters.limit()?;
     let prefix = parameters.text("prefix")?.unwrap_or_default();
@@ -116,7 +116,7 @@ pub(super) async fn get(
         .get(&id)
         .await?
         .map(Json)
-        .ok_or_else(|| unknown(&id))
+        .ok_or_else(|| client_not_found(&id))
 }
 
 /// Disconnect an MQTT client.
@@ -161,10 +161,10 @@ pub(super) async fn kick(
             .collect();
         Ok((StatusCode::NO_CONTENT, Extension(Change::created(&flags))).into_response())
     } else {
-        Err(unknown(&id))
+        Err(client_not_found(&id))
     }
 }
 
-fn unknown(id: &ClientId) -> Problem {
+fn client_not_found(id: &ClientId) -> Problem {
     Problem::not_found(CLIENT, id.as_str())
 }

@@ -130,7 +130,7 @@ pub(super) struct Replacement {
 /// An empty response with its audit record.
 type AuditedResponse = (StatusCode, Extension<Change>);
 
-const fn changed(change: Change) -> AuditedResponse {
+const fn audited_no_content(change: Change) -> AuditedResponse {
     (StatusCode::NO_CONTENT, Extension(change))
 }
 
@@ -280,7 +280,11 @@ pub(super) async fn remove(
     let lost = is_lost.then_some(LOCAL_DATA);
     tracing::info!(peer = node, force, lost, "an operator removed a node");
     let header = lost.map(|lost| [("umbel-data-lost", lost)]);
-    Ok((header, changed(Change::field("force", Value::Bool(force)))).into_response())
+    Ok((
+        header,
+        audited_no_content(Change::field("force", Value::Bool(force))),
+    )
+        .into_response())
 }
 
 /// Transfer the ownership of a shard to another replica.
@@ -302,7 +306,7 @@ pub(super) async fn transfer(
     JsonBody(Transfer { to }): JsonBody<Transfer>,
 ) -> Result<AuditedResponse, Problem> {
     context.services.cluster.transfer(shard, to).await?;
-    Ok(changed(Change::field("to", Value::from(to))))
+    Ok(audited_no_content(Change::field("to", Value::from(to))))
 }
 
 /// Create a join token.
@@ -391,7 +395,7 @@ pub(super) async fn set_replace_after(
     );
 
     let seconds = seconds.map_or(Value::Null, Value::from);
-    Ok(changed(Change::field("seconds", seconds)))
+    Ok(audited_no_content(Change::field("seconds", seconds)))
 }
 
 impl From<OperatorError> for Problem {

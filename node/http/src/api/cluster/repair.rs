@@ -6,7 +6,7 @@ use umbel_core::{ids::NodeId, json::Json as Value};
 use umbel_services::cluster::RepairReport;
 use utoipa::ToSchema;
 
-use super::{AuditedResponse, changed};
+use super::{AuditedResponse, audited_no_content};
 use crate::{
     api::{Context, body::JsonBody, openapi::problems::ChangeErrors},
     audit::Change,
@@ -110,7 +110,7 @@ pub(crate) async fn set_replicas(
     }
 
     context.services.cluster.set_replicas(replicas).await?;
-    Ok(changed(Change::field(
+    Ok(audited_no_content(Change::field(
         "replicas",
         Value::from(u64::from(replicas)),
     )))

@@ -13,7 +13,7 @@ use serde_json::Value;
 use umbel_actors::{GroupScan, Refused};
 use umbel_core::controllers::{Table, csv_header, csv_line};
 
-use super::{MetadataRow, Tables, table};
+use super::{MetadataRow, Tables, parse_table};
 use crate::{
     api::{input::Parameters, openapi::problems::CommonErrors},
     problem::Problem,
@@ -55,7 +55,7 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
     let csv_table = query
         .csv
         .as_deref()
-        .map(|name| table("query:csv", name))
+        .map(|name| parse_table("query:csv", name))
         .transpose()?;
 
     let mut export = Export {

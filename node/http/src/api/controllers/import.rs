@@ -15,7 +15,7 @@ use tokio::{sync::Semaphore, task::spawn_blocking};
 use umbel_core::controllers::{Counts, Import};
 use utoipa::ToSchema;
 
-use super::{MetadataRow, Tables, invalid, table};
+use super::{MetadataRow, Tables, invalid, parse_table};
 use crate::{
     api::{body, input::Parameters, openapi::problems::ChangeErrors},
     audit::Change,
@@ -102,7 +102,7 @@ pub(super) async fn import(
     let named_table = query
         .table
         .as_deref()
-        .map(|name| table("query:table", name));
+        .map(|name| parse_table("query:table", name));
     let name = named_table
         .transpose()?
         .map_or("the body", |table| table.name());

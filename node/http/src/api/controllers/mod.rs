@@ -51,7 +51,7 @@ struct MetadataRow(Map<String, Value>);
 #[derive(Clone)]
 struct Tables {
     store: ControllerStore,
-    may_change: bool,
+    can_write: bool,
 }
 
 impl FromRequestParts<Context> for Tables {
@@ -71,7 +71,7 @@ impl FromRequestParts<Context> for Tables {
             auth.map(|auth| auth.principal.permissions.scope(Area::Devices, Verb::Write));
         Ok(Self {
             store: store(context)?,
-            may_change: write_scope == Some(AccessScope::Everything),
+            can_write: write_scope == Some(AccessScope::Everything),
         })
     }
 }
@@ -80,7 +80,7 @@ impl Tables {
     /// Removes the secret column unless the caller may write.
     fn redact(&self, row: &Row) -> Row {
         let mut row = row.clone();
-        if !self.may_change {
+        if !self.can_write {
             row.clear(SECRET_COLUMN);
         }
         row
@@ -93,7 +93,7 @@ pub(super) fn store(context: &Context) -> Result<ControllerStore, Problem> {
     store.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }
 
-fn table(pointer: &str, name: &str) -> Result<Table, Problem> {
+fn parse_table(pointer: &str, name: &str) -> Result<Table, Problem> {
     Table::parse(name).ok_or_else(|| {
         let detail = format!("the tables are {}", Table::ALL.map(Table::name).join(", "));
         Problem::invalid(pointer, "unknown", detail)

@@ -8,7 +8,7 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{MetadataRow, SECRET_COLUMN, Tables, invalid, table};
+use super::{MetadataRow, SECRET_COLUMN, Tables, invalid, parse_table};
 use crate::{
     api::{
         body::{self, JsonBody},
@@ -57,7 +57,7 @@ impl RowPath {
             )
         };
         Ok((
-            table("path:table", &self.table)?,
+            parse_table("path:table", &self.table)?,
             self.row.try_into().map_err(too_large)?,
         ))
     }
@@ -97,9 +97,9 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let table = table("path:table", &path.table)?;
+    let table = parse_table("path:table", &path.table)?;
     let limit = parameters.limit()?;
-    let after = parameters.after(|id| id.parse().ok().filter(|id| *id >= 0))?;
+    let after = parameters.parse_cursor(|id| id.parse().ok().filter(|id| *id >= 0))?;
 
     let mut scan = tables.store.scan(table, after);
     let mut items = Vec::new();
@@ -144,9 +144,9 @@ pub(super) async fn get(
     PathParams(path): PathParams<RowPath>,
 ) -> Result<Json<MetadataRow>, Problem> {
     let (table, id) = path.parse()?;
-    let row = stored(&tables, table, id)
+    let row = find_row(&tables, table, id)
         .await?
-        .ok_or_else(|| no_row(table, id))?;
+        .ok_or_else(|| row_not_found(table, id))?;
     Ok(Json(MetadataRow(tables.redact(&row).to_json_object())))
 }
 
@@ -182,7 +182,7 @@ pub(super) async fn put(
         .filter(|_| import.errors.is_empty());
     let row = row.ok_or_else(|| invalid(&import.errors))?;
 
-    let before = stored(&tables, table, id).await?;
+    let before = find_row(&tables, table, id).await?;
     let plan = Box::pin(tables.store.import(import, false)).await?;
     plan.map_err(|errors| invalid(&errors))?;
 
@@ -221,15 +221,15 @@ pub(super) async fn delete(
     PathParams(path): PathParams<RowPath>,
 ) -> Result<(StatusCode, Extension<Change>), Problem> {
     let (table, id) = path.parse()?;
-    let before = stored(&tables, table, id).await?;
+    let before = find_row(&tables, table, id).await?;
     if !Box::pin(tables.store.delete(table, id)).await? {
-        return Err(no_row(table, id));
+        return Err(row_not_found(table, id));
     }
     let before = before.map(|row| audit_fields(&row)).unwrap_or_default();
     Ok((StatusCode::NO_CONTENT, Extension(Change::deleted(&before))))
 }
 
-async fn stored(tables: &Tables, table: Table, id: Id) -> Result<Option<Row>, Problem> {
+async fn find_row(tables: &Tables, table: Table, id: Id) -> Result<Option<Row>, Problem> {
     let lookup = tables
         .store
         .read_with(|snapshot| Ok(snapshot.row(table, id).map_err(|key| vec![key])?.cloned()));
@@ -244,6 +244,6 @@ fn audit_fields(row: &Row) -> JsonObject {
     body::to_fields(&fields)
 }
 
-fn no_row(table: Table, id: Id) -> Problem {
+fn row_not_found(table: Table, id: Id) -> Problem {
     Problem::new(Kind::NotFound).with_detail(format!("{table} has no row with the id {id}"))
 }

@@ -47,7 +47,7 @@ struct ImportPath {
 
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters::after` reads")]
+#[expect(dead_code, reason = "describes what `Parameters::parse_cursor` reads")]
 struct CursorParam {
     /// The `next` value of the previous page, unchanged.
     cursor: Option<String>,
@@ -87,7 +87,7 @@ struct DeviceImportCertificates {
 fn position(parameters: &Parameters) -> Result<usize, Problem> {
     parameters.reject_repeats()?;
     Ok(parameters
-        .after(|key| key.parse::<usize>().ok())?
+        .parse_cursor(|key| key.parse::<usize>().ok())?
         .unwrap_or_default())
 }
 

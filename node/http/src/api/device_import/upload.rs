@@ -103,7 +103,7 @@ impl Upload {
         request: Request,
     ) -> Result<Self, Problem> {
         let (parts, stream) = request.into_parts();
-        body::check_type(&parts.headers, &CONTENT_TYPES)?;
+        body::check_content_type(&parts.headers, &CONTENT_TYPES)?;
         let (bytes, budget) = context
             .body_budget
             .read_bytes(principal, &parts.headers, stream, FILE_BYTES_MAX)

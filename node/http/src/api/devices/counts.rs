@@ -101,7 +101,7 @@ pub(crate) async fn counts(
     let filter = parse_device_filter(&parameters, catalog)?;
     let group_by = parameters.first_value("by").unwrap_or_default();
     catalog
-        .countable(group_by)
+        .parse_grouping_field(group_by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
     let limit = parameters.limit()?;
 

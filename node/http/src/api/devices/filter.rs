@@ -84,10 +84,10 @@ pub(crate) fn parse_device_filter(
 /// Parses a device filter for a route whose other parameters may be repeated.
 pub(crate) fn parse_device_filter_with(
     parameters: &Parameters,
-    repeated: &[&str],
+    repeatable: &[&str],
     catalog: &CatalogService,
 ) -> Result<Filter, Problem> {
-    parameters.reject_repeats_except(&[&["state", "tag"][..], repeated].concat())?;
+    parameters.reject_repeats_except(&[&["state", "tag"][..], repeatable].concat())?;
     let options: DeviceFilterParams = parameters.parse()?;
     let presences = options
         .state

@@ -79,7 +79,7 @@ pub(crate) struct Acknowledged {
 pub(crate) async fn send(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
-    origin: Option<Extension<ClientAddress>>,
+    client_address: Option<Extension<ClientAddress>>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
     body: Bytes,
@@ -91,17 +91,17 @@ pub(crate) async fn send(
     }
 
     let (payload, is_repaired) = read(&headers, &body)?;
-    let (stored_payload, loss) = truncate_to_fit(&payload);
+    let (stored_payload, truncation_note) = truncate_to_fit(&payload);
     let device_caller = auth.caller().filter(|caller| caller.device == id);
     let heartbeat = Heartbeat {
         principal: match device_caller {
             Some(caller) => caller.principal.clone(),
             None => auth.principal.name.as_ref().to_owned(),
         },
-        ip: origin.map_or_else(String::new, |Extension(ClientAddress(ip))| {
+        ip: client_address.map_or_else(String::new, |Extension(ClientAddress(ip))| {
             ip.to_canonical().to_string()
         }),
-        speaker: match (device_caller, &auth.principal.auth_method) {
+        sender: match (device_caller, &auth.principal.auth_method) {
             (Some(_), _) => HeartbeatSender::Itself,
             // As with MQTT, a local caller may claim to be any device.
             (None, AuthMethod::Local) => HeartbeatSender::Claim,
@@ -115,11 +115,11 @@ pub(crate) async fn send(
         .await?;
     let outcome = outcome.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
 
-    let not_kept = if outcome.is_unkept {
+    let storage_warning = if outcome.is_payload_dropped {
         Some("this node has reached its limit of devices whose heartbeat data it stores".to_owned())
-    } else if let Some(loss) = loss {
+    } else if let Some(truncation_note) = truncation_note {
         Some(format!(
-            "{loss} to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
+            "{truncation_note} to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
         ))
     } else {
         is_repaired.then(|| {
@@ -131,8 +131,8 @@ pub(crate) async fn send(
         ack: true,
         server_time: services.clock.wall().into(),
         config_version: outcome.configuration.version,
-        config_update_available: outcome.configuration.is_waiting,
-        not_kept,
+        config_update_available: outcome.configuration.has_pending_change,
+        not_kept: storage_warning,
     };
     // Heartbeats are not audited, because each entry costs a commit.
     Ok((Extension(Change::Nothing), Json(response)).into_response())
@@ -162,8 +162,8 @@ fn truncate_to_fit(payload: &Value) -> (Option<String>, Option<String>) {
 
     let short = |items: usize| shortened(payload, items * 32, items);
     if let Some(short) = [32, 16, 8, 4, 2, 1].into_iter().map(short).find(fits) {
-        let loss = "long texts and arrays were shortened".to_owned();
-        return (to_stored(&short), Some(loss));
+        let truncation_note = "long texts and arrays were shortened".to_owned();
+        return (to_stored(&short), Some(truncation_note));
     }
 
     let mut budget = Budget {
@@ -173,8 +173,11 @@ fn truncate_to_fit(payload: &Value) -> (Option<String>, Option<String>) {
     let truncated = budget.take(&short(4), 0);
     let total = count(payload);
     let dropped = total.saturating_sub(truncated.as_ref().map_or(0, count));
-    let loss = format!("{dropped} of {total} values were dropped");
-    (truncated.as_ref().and_then(to_stored), Some(loss))
+    let truncation_note = format!("{dropped} of {total} values were dropped");
+    (
+        truncated.as_ref().and_then(to_stored),
+        Some(truncation_note),
+    )
 }
 
 fn fits(payload: &Value) -> bool {

@@ -12,7 +12,7 @@ use super::{
     },
     filter::{DeviceFilterParams, DeviceQueryParams, parse_device_filter_with},
     model::Devices,
-    with_block,
+    with_blocked_until,
 };
 use crate::{
     api::openapi::problems::CommonErrors,
@@ -72,7 +72,7 @@ pub(crate) async fn list(
     Ok(parameters.page(next.as_deref(), |next| Devices {
         items: devices
             .iter()
-            .map(|item| with_block(&context, item))
+            .map(|item| with_blocked_until(&context, item))
             .collect(),
         next,
     }))
@@ -105,7 +105,7 @@ async fn read_page(
     let sort = sort.map_err(|detail| Problem::invalid("query:sort", "unknown", detail))?;
 
     if sort == Sort::default() {
-        let after = parameters.after(|key| DeviceId::parse(key).ok())?;
+        let after = parameters.parse_cursor(|key| DeviceId::parse(key).ok())?;
         let page = services
             .devices
             .list(scope, filter, after, parameters.limit()?)
@@ -113,7 +113,7 @@ async fn read_page(
         return Ok((page.devices, page.next.map(|id| id.to_string())));
     }
 
-    let after = parameters.after(|key| sort.parse_cursor(key))?;
+    let after = parameters.parse_cursor(|key| sort.parse_cursor(key))?;
     let page = services
         .devices
         .list_sorted(scope, filter, sort, after, parameters.limit()?);

@@ -86,7 +86,7 @@ pub(crate) async fn get(
 
     let query: Viewport = parameters.parse()?;
     let missing_nodes = match query.at.as_deref() {
-        Some(text) => rewind(&mut view, &context.services, text).await?,
+        Some(text) => apply_past_states(&mut view, &context.services, text).await?,
         None => 0,
     };
 
@@ -121,7 +121,11 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
 
 /// Sets a view to the states at an earlier time. Returns the number of nodes whose history is
 /// missing.
-async fn rewind(view: &mut MapView, services: &Services, text: &str) -> Result<usize, Problem> {
+async fn apply_past_states(
+    view: &mut MapView,
+    services: &Services,
+    text: &str,
+) -> Result<usize, Problem> {
     let now = services.clock.shared();
     let at = time_range::time(text, &umbel_core::zone::Zone::UTC, now).ok_or_else(|| {
         Problem::invalid(
@@ -140,7 +144,7 @@ async fn rewind(view: &mut MapView, services: &Services, text: &str) -> Result<u
     let changed = past
         .devices()
         .filter_map(|(id, state)| Some((DeviceId::parse(id).ok()?, state)));
-    view.earlier = changed.collect();
+    view.past_presence = changed.collect();
     Ok(past.missing.len())
 }
 

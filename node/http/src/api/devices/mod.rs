@@ -115,7 +115,7 @@ pub(super) async fn get(
         .devices
         .get(&id)
         .await?
-        .ok_or_else(|| unknown(&id))?;
+        .ok_or_else(|| device_not_found(&id))?;
     if conditions
         .if_none_match
         .is_some_and(|condition| condition.holds(Some(device.record.revision)))
@@ -138,7 +138,7 @@ pub(super) async fn get(
         unavailable: unavailable.into_iter().flatten().collect(),
         heartbeat: heartbeat.unwrap_or_default().and_then(LastHeartbeat::new),
         metrics: latest_values(latest.unwrap_or_default()),
-        ..with_block(&context, &device)
+        ..with_blocked_until(&context, &device)
     };
     let tag = (header::ETAG, etag::for_version(device.record.revision));
     Ok(([tag], Json(body)).into_response())
@@ -283,7 +283,7 @@ pub(super) async fn patch(
                     (Extension(change), device_response(StatusCode::OK, &device)).into_response(),
                 );
             },
-            Err(EditError::NotFound) => return Err(unknown(&id)),
+            Err(EditError::NotFound) => return Err(device_not_found(&id)),
             Err(error) if is_race(&error) => {},
             Err(error) => return Err(error.into()),
         }
@@ -370,10 +370,10 @@ pub(super) async fn delete(
                 return if count > 0 || with_retained || query.history {
                     Ok(StatusCode::NO_CONTENT.into_response())
                 } else {
-                    Err(unknown(&id))
+                    Err(device_not_found(&id))
                 };
             },
-            Err(EditError::NotFound) => return Err(unknown(&id)),
+            Err(EditError::NotFound) => return Err(device_not_found(&id)),
             Err(error) if is_race(&error) => {},
             Err(error) => return Err(error.into()),
         }
@@ -466,7 +466,7 @@ async fn check_preconditions(
     let revision = device.as_ref().map(|device| device.record.revision);
     conditions.check(revision)?;
     // `If-None-Match` can succeed for a missing device, but changing it is still 404.
-    let device = device.ok_or_else(|| unknown(id))?;
+    let device = device.ok_or_else(|| device_not_found(id))?;
     let revision = revision.filter(|_| !conditions.is_empty());
     Ok((revision, registration_fields(&device)))
 }
@@ -480,7 +480,7 @@ fn registration_fields(device: &DeviceView) -> JsonObject {
 /// kept unless the request names it.
 fn replacement_patch(device: &DeviceView, registration: &Registration) -> Bytes {
     let mut registration = registration.clone();
-    if let Some(enrollment) = device.record.attributes.free.get(ENROLLMENT_ATTRIBUTE) {
+    if let Some(enrollment) = device.record.attributes.free_form.get(ENROLLMENT_ATTRIBUTE) {
         let attributes = registration
             .attributes
             .entry(ENROLLMENT_ATTRIBUTE.to_owned());
@@ -493,7 +493,7 @@ fn replacement_patch(device: &DeviceView, registration: &Registration) -> Bytes 
     body::text(patch).into()
 }
 
-fn with_block(context: &Context, device: &DeviceView) -> Device {
+fn with_blocked_until(context: &Context, device: &DeviceView) -> Device {
     let certificates = &context.services.certificates;
     let blocked_until = device
         .id
@@ -510,6 +510,6 @@ fn device_response(status: StatusCode, device: &DeviceView) -> Response {
     (status, [(header::ETAG, tag)], Json(Device::from(device))).into_response()
 }
 
-fn unknown(id: &DeviceId) -> Problem {
+fn device_not_found(id: &DeviceId) -> Problem {
     Problem::not_found("device", id.as_str())
 }

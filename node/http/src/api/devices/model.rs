@@ -123,7 +123,7 @@ impl From<&DeviceView> for Device {
             since: Some(record.since.into()),
             evidence: Some(record.evidence.as_str().to_owned()),
             relay: attributes
-                .relayed
+                .relay_state
                 .as_ref()
                 .and_then(|state| Some(state.relay.as_ref()?.client.to_string())),
             flapping: view.flapping,
@@ -143,7 +143,7 @@ impl From<&DeviceView> for Device {
             region: attributes.region.clone(),
             groups: attributes.groups.clone(),
             tags: attributes.tags.clone(),
-            attributes: attributes.free.clone(),
+            attributes: attributes.free_form.clone(),
             location: Location {
                 zone: find_attribute("zone"),
                 floor: find_attribute("floor"),
@@ -236,11 +236,11 @@ pub(crate) struct StuckDevice {
 impl From<&ConfigurationProgress> for Following {
     fn from(progress: &ConfigurationProgress) -> Self {
         Self {
-            following: progress.following,
-            waiting: progress.waiting,
-            left_alone: progress.left_alone,
-            misfits: progress.misfits,
-            complete: progress.shards_to_look_through == 0,
+            following: progress.in_sync,
+            waiting: progress.pending,
+            left_alone: progress.unmanaged,
+            misfits: progress.incompatible,
+            complete: progress.unscanned_shards == 0,
             stuck: Vec::new(),
         }
     }
@@ -301,7 +301,7 @@ impl From<&Attributes> for Registration {
             region: attributes.region.clone(),
             groups: attributes.groups.clone(),
             tags: attributes.tags.clone(),
-            attributes: attributes.free.clone(),
+            attributes: attributes.free_form.clone(),
             location: attributes.location.clone(),
             maintenance: attributes.maintenance.then_some(true),
         }

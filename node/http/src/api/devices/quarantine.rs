@@ -60,7 +60,7 @@ pub(crate) async fn release(
     PathParams(path): PathParams<ClientPath>,
 ) -> Result<Response, Problem> {
     let id = path.client(QUARANTINED)?;
-    if context.services.fleet.release(&id).await? {
+    if context.services.fleet.release_from_quarantine(&id).await? {
         tracing::info!(client = %id, "an operator released a device from quarantine");
         Ok(StatusCode::NO_CONTENT.into_response())
     } else {

@@ -354,7 +354,7 @@ pub(super) async fn retained(
     let scope = scope.require_fleet(detail)?;
 
     parameters.reject_repeats()?;
-    let after = parameters.after(|topic| Some(topic.to_owned()))?;
+    let after = parameters.parse_cursor(|topic| Some(topic.to_owned()))?;
     let page = context
         .services
         .clients

@@ -140,13 +140,13 @@ pub(super) async fn start(
 
     let client = ClientId::from(id);
     if body.payloads {
-        may_see_payloads(&context, &principal, &client).await?;
+        authorize_payloads(&context, &principal, &client).await?;
     }
 
     let now = context.services.clock.shared();
     let settings = TraceSettings {
         started_at: now,
-        until: now + duration,
+        ends_at: now + duration,
         has_payloads: body.payloads,
     };
     let diagnosis = context
@@ -192,7 +192,7 @@ pub(super) async fn read(
 ) -> Result<Json<Trace>, Problem> {
     parameters.reject_repeats()?;
     let after: Vec<(NodeId, u64)> = parameters
-        .after(|key| serde_json::from_str(key).ok())?
+        .parse_cursor(|key| serde_json::from_str(key).ok())?
         .unwrap_or_default();
     let client = ClientId::from(id);
     let now = context.services.clock.shared();
@@ -202,13 +202,13 @@ pub(super) async fn read(
         .diagnose(DiagnosticsRequest::ReadTrace(client.clone(), after.clone()))
         .await?;
 
-    if let Some(settings) = latest(&diagnosis) {
+    if let Some(settings) = latest_settings(&diagnosis) {
         if settings.has_payloads {
-            may_see_payloads(&context, &principal, &client).await?;
+            authorize_payloads(&context, &principal, &client).await?;
         }
-        let lacks_trace = |response: &DiagnosticsResponse| part(response, settings).is_none();
+        let lacks_trace = |response: &DiagnosticsResponse| node_trace(response, settings).is_none();
         // Start the trace on nodes that have started or joined since.
-        if now < settings.until && diagnosis.responses.values().any(lacks_trace) {
+        if now < settings.ends_at && diagnosis.responses.values().any(lacks_trace) {
             let restart = context
                 .services
                 .clients
@@ -255,7 +255,7 @@ pub(super) async fn stop(
 }
 
 /// Requires access to shadows, because payloads reveal them.
-async fn may_see_payloads(
+async fn authorize_payloads(
     context: &Context,
     principal: &Principal,
     client: &ClientId,
@@ -265,35 +265,38 @@ async fn may_see_payloads(
 }
 
 /// Returns the most recent trace. It counts as stopped if any node has stopped it.
-fn latest(diagnosis: &Diagnosis) -> Option<TraceSettings> {
+fn latest_settings(diagnosis: &Diagnosis) -> Option<TraceSettings> {
     let all_settings = diagnosis
         .responses
         .values()
         .filter_map(|response| match response {
-            DiagnosticsResponse::Trace(trace) => trace.as_ref().map(|trace| trace.recording),
+            DiagnosticsResponse::Trace(trace) => trace.as_ref().map(|trace| trace.settings),
             DiagnosticsResponse::Full | DiagnosticsResponse::Backlogs(_) => None,
         });
-    all_settings.max_by_key(|settings| (settings.started_at, std::cmp::Reverse(settings.until)))
+    all_settings.max_by_key(|settings| (settings.started_at, std::cmp::Reverse(settings.ends_at)))
 }
 
-fn part(response: &DiagnosticsResponse, settings: TraceSettings) -> Option<&broker::NodeTrace> {
+fn node_trace(
+    response: &DiagnosticsResponse,
+    settings: TraceSettings,
+) -> Option<&broker::NodeTrace> {
     match response {
         DiagnosticsResponse::Trace(trace) => trace
             .as_ref()
-            .filter(|trace| trace.recording.started_at == settings.started_at),
+            .filter(|trace| trace.settings.started_at == settings.started_at),
         DiagnosticsResponse::Full | DiagnosticsResponse::Backlogs(_) => None,
     }
 }
 
 impl Trace {
     fn from_diagnosis(diagnosis: Diagnosis, after: &[(NodeId, u64)], now: Timestamp) -> Self {
-        let settings = latest(&diagnosis);
+        let settings = latest_settings(&diagnosis);
         let mut positions: BTreeMap<_, _> = after.iter().copied().collect();
         let mut items = Vec::new();
         let mut overwritten = 0;
 
         for (node, response) in &diagnosis.responses {
-            let Some(part) = settings.and_then(|settings| part(response, settings)) else {
+            let Some(part) = settings.and_then(|settings| node_trace(response, settings)) else {
                 continue;
             };
             overwritten += part.overwritten;
@@ -309,9 +312,9 @@ impl Trace {
         items.sort_by_key(|entry| entry.at);
         let positions: Vec<_> = positions.into_iter().collect();
         Self {
-            running: settings.is_some_and(|settings| now < settings.until),
+            running: settings.is_some_and(|settings| now < settings.ends_at),
             started_at: settings.map(|settings| settings.started_at.into()),
-            until: settings.map(|settings| settings.until.into()),
+            until: settings.map(|settings| settings.ends_at.into()),
             items,
             overwritten,
             cursor: cursor::encode(&serde_json::json!(positions).to_string()),

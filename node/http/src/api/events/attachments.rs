@@ -15,7 +15,7 @@ use umbel_core::{
 use umbel_services::events::is_new;
 use utoipa::ToSchema;
 
-use super::{events, large_body::check_length, model::url, stored};
+use super::{events, find_event, large_body::check_length, model::url};
 use crate::{
     api::{
         Context,
@@ -79,8 +79,8 @@ pub(super) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let events = events(&context)?;
-    let event = stored(&events, &path.id, &path.event).await?;
-    let attachment = event.known.attachments.get(&path.name);
+    let event = find_event(&events, &path.id, &path.event).await?;
+    let attachment = event.merged.attachments.get(&path.name);
     let attachment = attachment.ok_or_else(|| Problem::not_found("attachment", &path.name))?;
     download::respond(&events, attachment, &headers).await
 }

@@ -18,7 +18,7 @@ use umbel_services::{
 };
 use utoipa::ToSchema;
 
-use super::{EventPath, events, stored};
+use super::{EventPath, events, find_event};
 use crate::{
     api::{
         Context, body,
@@ -83,8 +83,8 @@ async fn delete(
         .await?;
     let linked = if filter.person.is_some() {
         let deletion = PersonDeletion {
-            events: filter,
-            enrollments: enrollment_scope,
+            event_filter: filter,
+            enrollment_scope,
         };
         context
             .services
@@ -107,7 +107,7 @@ async fn delete(
         enrollments,
         pending_nodes: pending_nodes.into_iter().map(|node| node.0).collect(),
         pending_sites: linked.sites,
-        pending_cloud: linked.cloud,
+        pending_cloud: linked.awaits_cloud,
     };
     let change = Extension(Change::deleted(&body::to_fields(&response)));
     Ok((change, Json(response)).into_response())
@@ -128,7 +128,7 @@ pub(super) async fn event(
     State(context): State<Context>,
     PathParams(EventPath { id, event }): PathParams<EventPath>,
 ) -> Result<Response, Problem> {
-    stored(&events(&context)?, &id, &event).await?;
+    find_event(&events(&context)?, &id, &event).await?;
     let filter = Filter {
         device: Some(id),
         id: Some(event),

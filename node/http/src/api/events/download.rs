@@ -34,7 +34,7 @@ const INLINE_TYPES: [&str; 10] = [
 pub(crate) async fn respond(
     events: &EventService,
     attachment: &Attachment,
-    request: &HeaderMap,
+    request_headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     let read = |range: Range<u64>| {
         events
@@ -46,18 +46,24 @@ pub(crate) async fn respond(
             .map_err(Problem::from)
             .boxed()
     };
-    respond_with(attachment.size, &attachment.content_type, request, read).await
+    respond_with(
+        attachment.size,
+        &attachment.content_type,
+        request_headers,
+        read,
+    )
+    .await
 }
 
 /// Responds with a file, or with its requested range.
 pub(crate) async fn respond_with(
     size: u64,
     declared_type: &str,
-    request: &HeaderMap,
+    request_headers: &HeaderMap,
     read: impl FnOnce(Range<u64>) -> stream::BoxStream<'static, Result<bytes::Bytes, Problem>>,
 ) -> Result<Response, Problem> {
-    let requested_range = request.get(header::RANGE);
-    let requested_range = requested_range.and_then(|value| range(value.to_str().ok()?, size));
+    let requested_range = request_headers.get(header::RANGE);
+    let requested_range = requested_range.and_then(|value| parse_range(value.to_str().ok()?, size));
     let Range { start, end } = requested_range.clone().unwrap_or(0..size);
     if requested_range.is_some() && start >= end {
         let size_header = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
@@ -67,7 +73,9 @@ pub(crate) async fn respond_with(
     let chunks = read(start..end);
     let mut chunks = Box::pin(chunks.fuse());
     let first = chunks.try_next().await?;
-    let body = stream::iter(first.map(Ok)).chain(chunks).map_err(broken);
+    let body = stream::iter(first.map(Ok))
+        .chain(chunks)
+        .map_err(to_io_error);
     let mut response = Body::from_stream(body).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_LENGTH, (end - start).into());
@@ -95,7 +103,7 @@ pub(crate) async fn respond_with(
 
 /// Parses a `Range` header into a possibly empty range. Returns `None` unless it is one valid
 /// range, and the whole file is then sent.
-fn range(header: &str, size: u64) -> Option<Range<u64>> {
+fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
     let (first, last) = header.strip_prefix("bytes=")?.trim().split_once('-')?;
     if first.is_empty() {
         return Some(size.saturating_sub(last.parse().ok()?)..size);
@@ -109,13 +117,13 @@ fn range(header: &str, size: u64) -> Option<Range<u64>> {
 }
 
 /// Converts an error in the middle of a body, which aborts the connection.
-fn broken(error: Problem) -> io::Error {
+fn to_io_error(error: Problem) -> io::Error {
     io::Error::other(error.detail.unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::range;
+    use super::parse_range;
 
     #[test]
     fn a_range_ends_where_the_file_does() {
@@ -131,7 +139,7 @@ mod tests {
             ("bytes=0-1,4-5", None),
             ("lines=0-1", None),
         ] {
-            assert_eq!(range(header, 10), expected, "{header}");
+            assert_eq!(parse_range(header, 10), expected, "{header}");
         }
     }
 }

@@ -13,9 +13,8 @@ use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{
-    EventPath, events,
+    EventPath, events, find_event,
     model::{DeviceEvent, DeviceEvents},
-    stored,
 };
 use crate::{
     api::{
@@ -107,13 +106,13 @@ fn page(parameters: &Parameters, events: Vec<Event>, next: Option<impl ToString>
     parameters.page(next.as_deref(), |next| DeviceEvents { items, next })
 }
 
-async fn latest(
+async fn list_latest(
     context: &Context,
     scope: &Scope,
     parameters: &Parameters,
     filter: Filter,
 ) -> Result<Response, Problem> {
-    let before = parameters.after(|key| key.parse().ok())?;
+    let before = parameters.parse_cursor(|key| key.parse().ok())?;
     let limit = parameters.limit()?;
     let result = events(context)?.list(scope, filter, before, limit).await?;
     Ok(page(parameters, result.events, result.next))
@@ -141,7 +140,7 @@ pub(super) async fn of_fleet(
         devices: devices.query,
         ..parse_event_filter(&parameters, context.services.clock.wall())?
     };
-    latest(&context, &scope, &parameters, filter).await
+    list_latest(&context, &scope, &parameters, filter).await
 }
 
 /// List the events of a device.
@@ -175,7 +174,7 @@ pub(super) async fn of_device(
     if !is_by_arrival {
         let device = Some(id);
         // The route has authorized this device.
-        return latest(
+        return list_latest(
             &context,
             &Scope::UNRESTRICTED,
             &parameters,
@@ -184,7 +183,9 @@ pub(super) async fn of_device(
         .await;
     }
 
-    let after = parameters.after(|key| key.parse().ok())?.unwrap_or(0);
+    let after = parameters
+        .parse_cursor(|key| key.parse().ok())?
+        .unwrap_or(0);
     let store = events(&context)?.store;
     let arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
     let mut next = arrivals.last().map(|event| event.number);
@@ -210,7 +211,7 @@ pub(super) async fn get(
     State(context): State<Context>,
     PathParams(path): PathParams<EventPath>,
 ) -> Result<Json<DeviceEvent>, Problem> {
-    let event = stored(&events(&context)?, &path.id, &path.event).await?;
+    let event = find_event(&events(&context)?, &path.id, &path.event).await?;
     Ok(Json(event.into()))
 }
 

@@ -56,7 +56,11 @@ struct EventPath {
     event: EventId,
 }
 
-async fn stored(events: &EventService, device: &DeviceId, id: &EventId) -> Result<Event, Problem> {
+async fn find_event(
+    events: &EventService,
+    device: &DeviceId,
+    id: &EventId,
+) -> Result<Event, Problem> {
     let event = events.store.get(device, id).await?;
     event.ok_or_else(|| Problem::not_found("event", id.as_str()))
 }

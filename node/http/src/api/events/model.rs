@@ -65,7 +65,7 @@ pub(super) fn url(device: &str, event: &str, name: &str) -> String {
 impl From<Event> for DeviceEvent {
     fn from(event: Event) -> Self {
         let at = event.time().into();
-        let details = event.known;
+        let details = event.merged;
         let attachments = details.attachments.into_iter();
         let attachments = attachments.map(|(name, attachment)| EventAttachment {
             url: url(event.device.as_str(), details.id.as_str(), &name),

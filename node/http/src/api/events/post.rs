@@ -158,7 +158,7 @@ pub(super) async fn post(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    body::check_type(&headers, body::JSON)?;
+    body::check_content_type(&headers, body::JSON)?;
     // `ingest` checks this too, but only after the body was parsed.
     context.event_rate.check(id.as_str())?;
     let read_body = context

@@ -20,7 +20,7 @@ use crate::{
 pub(super) async fn send(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
-    origin: Option<Extension<ClientAddress>>,
+    client_address: Option<Extension<ClientAddress>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
@@ -29,5 +29,13 @@ pub(super) async fn send(
     let (id, _) = caller.device(&context, wire::sender(&value)).await?;
 
     let path = PathParams(DevicePath { id });
-    heartbeat::send(State(context), Extension(auth), origin, path, headers, body).await
+    heartbeat::send(
+        State(context),
+        Extension(auth),
+        client_address,
+        path,
+        headers,
+        body,
+    )
+    .await
 }

@@ -46,7 +46,7 @@ struct DeviceCaller<'a> {
     principal: &'a Principal,
     own_device: Option<&'a DeviceId>,
     scope: Scope,
-    header: Option<&'a str>,
+    header_device_id: Option<&'a str>,
 }
 
 impl<'a> DeviceCaller<'a> {
@@ -65,7 +65,7 @@ impl<'a> DeviceCaller<'a> {
             principal: &auth.principal,
             own_device,
             scope: Scope(scope),
-            header: header.map_err(|_error| Problem::header("X-Device-ID"))?,
+            header_device_id: header.map_err(|_error| Problem::malformed_header("X-Device-ID"))?,
         })
     }
 
@@ -78,7 +78,7 @@ impl<'a> DeviceCaller<'a> {
     ) -> Result<(DeviceId, DeviceView), Problem> {
         let mut names = [
             self.own_device.map(DeviceId::as_str),
-            self.header,
+            self.header_device_id,
             id_in_body,
         ]
         .into_iter();

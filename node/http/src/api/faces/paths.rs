@@ -10,10 +10,10 @@ pub(super) const HEARTBEAT: &str = "/heartbeat";
 /// Returns the canonical route and error format, or `None` for a path that boxes do not use.
 /// `prefix` is the path in the box's `broker_url`.
 pub(crate) fn route(method: &Method, path: &str, prefix: &str) -> Option<(String, Dialect)> {
-    unprefixed(method, path).or_else(|| unprefixed(method, path.strip_prefix(prefix)?))
+    canonical_route(method, path).or_else(|| canonical_route(method, path.strip_prefix(prefix)?))
 }
 
-fn unprefixed(method: &Method, path: &str) -> Option<(String, Dialect)> {
+fn canonical_route(method: &Method, path: &str) -> Option<(String, Dialect)> {
     let (route, dialect) = match (method.as_str(), path) {
         ("POST", "/api/v1/events" | "/v1/events" | "/data/events" | "/events") => {
             ("/api/v1/events", Dialect::Events)

@@ -221,7 +221,7 @@ async fn ingest_messages(
         return Err(Problem::new(Kind::TooLarge).with_detail(detail));
     }
 
-    let ids: Vec<_> = messages.iter().map(wire::id_of).collect();
+    let ids: Vec<_> = messages.iter().map(wire::event_id_of).collect();
     let reader = Reader {
         device: &id,
         keeps_names: is_in_dev_mode(&device),

@@ -31,14 +31,14 @@ const PERSON_NAME_FIELDS: [&str; 7] = [
     "debug",
 ];
 
-fn in_envelope<'a>(message: &'a Value, field: &str) -> Option<&'a Value> {
+fn envelope_field<'a>(message: &'a Value, field: &str) -> Option<&'a Value> {
     message.as_array()?.iter().find_map(|part| part.get(field))
 }
 
 /// Returns the device ID that a body or message claims.
 pub(super) fn sender(body: &Value) -> Option<&str> {
-    let from = || in_envelope(body, "header")?.get("from");
-    let in_data = || in_envelope(body, "data")?.get("device_id");
+    let from = || envelope_field(body, "header")?.get("from");
+    let in_data = || envelope_field(body, "data")?.get("device_id");
     body.get("device_id")
         .or_else(from)
         .or_else(in_data)?
@@ -52,7 +52,7 @@ pub(crate) fn strip_envelope(body: Bytes) -> Bytes {
     }
 
     let message: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let Some(mut data) = in_envelope(&message, "data")
+    let Some(mut data) = envelope_field(&message, "data")
         .and_then(Value::as_object)
         .cloned()
     else {
@@ -66,7 +66,7 @@ pub(crate) fn strip_envelope(body: Bytes) -> Bytes {
 
 /// The events of a body, each with its envelope if it has one.
 pub(super) fn messages(mut body: Value) -> Result<Vec<Value>, &'static str> {
-    if in_envelope(&body, "data").is_some() || body.get("event_id").is_some() {
+    if envelope_field(&body, "data").is_some() || body.get("event_id").is_some() {
         return Ok(vec![body]);
     }
     let mut list = |field: &str| body.get_mut(field).map(Value::take);
@@ -79,8 +79,8 @@ pub(super) fn messages(mut body: Value) -> Result<Vec<Value>, &'static str> {
 }
 
 /// Returns a message's event ID.
-pub(super) fn id_of(message: &Value) -> Option<String> {
-    let event = in_envelope(message, "data").unwrap_or(message);
+pub(super) fn event_id_of(message: &Value) -> Option<String> {
+    let event = envelope_field(message, "data").unwrap_or(message);
     Some(event.get("event_id")?.as_str()?.to_owned())
 }
 
@@ -101,7 +101,7 @@ impl Reader<'_> {
             ));
         }
 
-        let sent_at = in_envelope(&message, "header").and_then(|header| header.get("timestamp"));
+        let sent_at = envelope_field(&message, "header").and_then(|header| header.get("timestamp"));
         // A clip's send time is not the time of its event.
         let sent_at = sent_at.filter(|_| !self.is_media).cloned();
         let mut event = event_fields(message)?;
@@ -135,11 +135,11 @@ impl Reader<'_> {
         }
 
         let files = [
-            event.or_note("image", image),
-            event.or_note("video_clip", clip),
+            event.or_placeholder("image", image),
+            event.or_placeholder("video_clip", clip),
         ];
-        let at = event.or_note("timestamp", ingest::time("timestamp", &at));
-        let confidence = event.or_note("confidence", ingest::confidence(&confidence));
+        let at = event.or_placeholder("timestamp", ingest::time("timestamp", &at));
+        let confidence = event.or_placeholder("confidence", ingest::confidence(&confidence));
         let part = EventPart {
             kind: kind.filter(|kind| !self.is_media || !is_media_type(kind)),
             at,
@@ -264,7 +264,7 @@ impl EventFields {
     }
 
     /// Replaces an invalid field with a note, because a box never resends a rejected event.
-    fn or_note<T>(&mut self, field: &str, parsed: Result<Option<T>, String>) -> Option<T> {
+    fn or_placeholder<T>(&mut self, field: &str, parsed: Result<Option<T>, String>) -> Option<T> {
         parsed.unwrap_or_else(|reason| {
             let placeholder = format!("(left out: {reason})");
             self.0.insert(field.to_owned(), placeholder.into());

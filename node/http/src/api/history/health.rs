@@ -60,7 +60,7 @@ pub(super) async fn at_heartbeats(
         }
     }
 
-    Ok(assign(&changes, times))
+    Ok(health_at_times(&changes, times))
 }
 
 fn change(entry: &Entry) -> Option<(Timestamp, Health)> {
@@ -77,7 +77,7 @@ fn change(entry: &Entry) -> Option<(Timestamp, Health)> {
 
 /// Gives each heartbeat the last change up to its time. A slightly later change counts too, unless the next heartbeat is nearer
 /// to it. `changes` are newest first.
-fn assign(changes: &[(Timestamp, Health)], times: &[Timestamp]) -> Vec<Health> {
+fn health_at_times(changes: &[(Timestamp, Health)], times: &[Timestamp]) -> Vec<Health> {
     let health_at = |(index, at): (usize, &Timestamp)| {
         let next = times.get(index + 1).map_or(u64::MAX, |next| next.millis());
         let skew = SKEW_MILLIS.min(next.saturating_sub(at.millis()) / 2);
@@ -110,7 +110,7 @@ mod tests {
             (Timestamp::from_millis(at), health)
         });
         let times = [0, 30_000, 45_000, 60_000, 60_200].map(Timestamp::from_millis);
-        let all = assign(&changes, &times);
+        let all = health_at_times(&changes, &times);
         let statuses: Vec<_> = all.iter().map(|health| health.status.as_str()).collect();
         assert_eq!(
             statuses,

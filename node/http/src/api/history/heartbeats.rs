@@ -15,7 +15,7 @@ use super::{
     health,
     input::{self, Cursor, SAMPLES_MAX, TimeRangeParams},
     model::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
-    series::add_runs,
+    series::query_segments,
     targets::Subject,
     time_range::DAY,
 };
@@ -55,7 +55,7 @@ pub(super) async fn list(
         devices: vec![subject.target.clone()],
         metrics: Vec::new(),
         range: input::range(&parameters, services.clock.shared(), DAY)?,
-        after: parameters.after(input::position)?,
+        after: parameters.parse_cursor(input::position)?,
         limit: SAMPLES_MAX,
     };
     let mut reader = HistoryReader::new(services);
@@ -78,7 +78,7 @@ pub(super) async fn list(
         errors: health.errors,
     });
 
-    let next = result.cut.map(input::key);
+    let next = result.truncated_at.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| PastHeartbeats {
         items: items.collect(),
         next,
@@ -115,7 +115,7 @@ pub(super) async fn daily(
 
     let mut reader = HistoryReader::new(services);
     let mut result = QueryResult::default();
-    add_runs(
+    query_segments(
         &mut reader,
         &mut result,
         std::slice::from_ref(&subject.target),

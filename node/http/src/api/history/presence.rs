@@ -137,7 +137,10 @@ pub(super) async fn of_fleet(
     });
     let state_filter = state_filter.transpose()?;
 
-    let mut pager = DevicePager::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
+    let mut pager = DevicePager::new(
+        filter,
+        parameters.parse_cursor(|key| DeviceId::parse(key).ok())?,
+    );
     let mut reader = HistoryReader::new(services);
     let mut matches = Vec::new();
     for _ in 0..SCANNED_PAGES_MAX {
@@ -150,8 +153,8 @@ pub(super) async fn of_fleet(
         };
         let mut changes = reader.query(query).await?.first_changes;
 
-        let existed = devices.iter().filter(|view| view.record.created_at <= at);
-        matches.extend(existed.filter_map(|view| {
+        let existing_devices = devices.iter().filter(|view| view.record.created_at <= at);
+        matches.extend(existing_devices.filter_map(|view| {
             let snapshot = state_at(Some(view), changes.remove(view.id.as_str()), at);
             let state = snapshot.as_ref().map(|snapshot| snapshot.state);
             (state_filter.is_none() || state_filter == state)
@@ -208,7 +211,7 @@ pub(super) async fn outages(
     let mut reader = HistoryReader::new(services);
     let mut offline_count = 0;
     if let Some(fleet) = whole_fleet(services, &scope, &filter).await? {
-        offline_count = fleet.offline;
+        offline_count = fleet.offline_count;
         add_outages(&mut reader, &mut results, fleet.devices).await?;
     } else {
         let mut pager = DevicePager::bounded(services, filter, &scope).await?;
@@ -263,7 +266,7 @@ fn reconstruct_outages(
     let change_at = |at: Timestamp| changes.outages.get(&at).copied().unwrap_or_default();
     let offline_before = |offline_after: u64, change: Outage| {
         // Could underflow if a node that saw the reconnects is missing.
-        (offline_after + change.came + change.deleted).saturating_sub(change.went)
+        (offline_after + change.came_back + change.deleted).saturating_sub(change.went_offline)
     };
 
     let mut offline = offline_before(offline, change_at(range.to));
@@ -275,8 +278,8 @@ fn reconstruct_outages(
         OutagePoint {
             at: at.into(),
             offline,
-            went_offline: change.went,
-            came_back: change.came,
+            went_offline: change.went_offline,
+            came_back: change.came_back,
         }
     });
 

@@ -66,7 +66,7 @@ pub(super) async fn of_device(
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
-    let after = parameters.after(input::position)?;
+    let after = parameters.parse_cursor(input::position)?;
 
     let devices = vec![subject.target.clone()];
     let metrics = vec![metric.clone()];
@@ -74,7 +74,7 @@ pub(super) async fn of_device(
     let mut result = QueryResult::default();
     let range = if let Some(step) = step {
         let (range, segments) = input::split_into_steps(&parameters, range, step)?;
-        add_runs(&mut reader, &mut result, &devices, &metrics, &segments).await?;
+        query_segments(&mut reader, &mut result, &devices, &metrics, &segments).await?;
         range
     } else {
         let query = Query::Samples {
@@ -95,7 +95,7 @@ pub(super) async fn of_device(
         .ensure_exists(services, has_history, &reader.gaps)
         .await?;
 
-    let next = result.cut.map(input::key);
+    let next = result.truncated_at.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| Series {
         metric,
         from: range.from.into(),
@@ -131,7 +131,7 @@ pub(super) async fn of_fleet(
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
-    let (range, step_runs) = input::split_into_steps(&parameters, range, step)?;
+    let (range, segments) = input::split_into_steps(&parameters, range, step)?;
 
     let registry = DevicePager::bounded(services, filter, &scope).await?;
     let mut pager =
@@ -143,7 +143,7 @@ pub(super) async fn of_fleet(
         count += devices.len();
         check_count(pager.count)?;
         let metrics = [metric.clone()];
-        add_runs(&mut reader, &mut result, &devices, &metrics, &step_runs).await?;
+        query_segments(&mut reader, &mut result, &devices, &metrics, &segments).await?;
     }
 
     let series = Series {
@@ -254,7 +254,7 @@ async fn metrics(
 }
 
 /// Adds the buckets of all devices together to `result`.
-pub(super) async fn add_runs(
+pub(super) async fn query_segments(
     reader: &mut HistoryReader<'_>,
     result: &mut QueryResult,
     devices: &[Target],

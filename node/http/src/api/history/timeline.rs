@@ -87,7 +87,7 @@ pub(super) async fn list(
     }
 
     let kinds = kinds(&parameters)?;
-    let cursor = parameters.after(TimelineCursor::parse)?;
+    let cursor = parameters.parse_cursor(TimelineCursor::parse)?;
     let skip = cursor.map_or(0, |cursor| usize::from(cursor.skip));
 
     let mut reader = HistoryReader::new(services);

@@ -98,7 +98,7 @@ struct EnrollmentsChanged {
 )]
 pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Response, Problem> {
     let after = parameters
-        .after(|id| Some(id.to_owned()))?
+        .parse_cursor(|id| Some(id.to_owned()))?
         .unwrap_or_default();
     let limit = parameters.limit()?;
     let (page, summary) = list.lists.page(&list.id, after, limit + 1).await?;

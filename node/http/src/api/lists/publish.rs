@@ -94,11 +94,11 @@ pub(super) async fn publish(
         return Err(Problem::not_found("enrollment", &employee_id));
     }
 
-    let mut budget = DEVICES_MAX;
+    let mut devices_left = DEVICES_MAX;
     let mut devices_notified = 0;
     for list in &list_ids {
         let version = lists.touch(list, employee_id.clone()).await?;
-        devices_notified += notify(&context, list, version, &mut budget).await;
+        devices_notified += notify(&context, list, version, &mut devices_left).await;
     }
 
     let sites: Vec<_> = list_ids.into_iter().map(|list| list.site).collect();
@@ -121,28 +121,29 @@ pub(super) async fn publish(
 
 /// Returns the number of notified devices. The entry already has its new version, so a failure only
 /// delays the sync.
-async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usize) -> usize {
+async fn notify(context: &Context, list: &ListId, version: u64, devices_left: &mut usize) -> usize {
     let mut after = None;
     let mut notified = 0;
-    while *budget > 0 {
+    while *devices_left > 0 {
         let page = context.services.devices.list(
             &Scope::UNRESTRICTED,
-            status::devices_of(list),
+            status::site_filter(list),
             after,
-            PAGE_MAX.min(*budget),
+            PAGE_MAX.min(*devices_left),
         );
         let Ok(page) = page.await else { break };
-        *budget = budget.saturating_sub(page.devices.len());
+        *devices_left = devices_left.saturating_sub(page.devices.len());
 
         let ids = page
             .devices
             .iter()
             .filter_map(|device| device.id.as_device());
-        let prompts: Vec<_> = ids
-            .map(|id| status::prompt(context, id, &list.name, version))
+        let notifications: Vec<_> = ids
+            .map(|id| status::request_sync(context, id, &list.name, version))
             .collect();
-        let mut prompts = stream::iter(prompts).buffer_unordered(status::SHADOW_CONCURRENCY);
-        while let Some(result) = prompts.next().await {
+        let mut notifications =
+            stream::iter(notifications).buffer_unordered(status::SHADOW_CONCURRENCY);
+        while let Some(result) = notifications.next().await {
             notified += usize::from(matches!(result, Ok(true)));
         }
 

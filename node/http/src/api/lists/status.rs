@@ -89,7 +89,7 @@ impl SyncState {
 
 /// The device's version in this cluster's numbers. If it syncs with the other end of a site link, only the content can be
 /// compared: it has the current version, or an unknown one.
-async fn own_version(
+async fn local_sync_version(
     lists: &Lists,
     list: &ListId,
     reported: &Status,
@@ -137,7 +137,8 @@ pub(super) async fn of_device(
     };
 
     let lists = lists(&context)?;
-    let synced_version = own_version(&lists, &list, &reported, &lists.issuer().await?).await?;
+    let synced_version =
+        local_sync_version(&lists, &list, &reported, &lists.issuer().await?).await?;
     let since = synced_version.filter(|version| reported.source == source || *version == 0);
     let (diff, summary) = lists.diff(&list, since, source.model.clone()).await?;
 
@@ -174,13 +175,13 @@ pub(super) async fn of_site(
     list: SiteList,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let after = parameters.after(|key| DeviceId::parse(key).ok())?;
+    let after = parameters.parse_cursor(|key| DeviceId::parse(key).ok())?;
     let page = context
         .services
         .devices
         .list(
             &Scope::UNRESTRICTED,
-            devices_of(&list.id),
+            site_filter(&list.id),
             after,
             parameters.limit()?,
         )
@@ -198,7 +199,8 @@ pub(super) async fn of_site(
         };
         states.push(async move {
             let reported = read(context, &id, &list.id.name).await?;
-            let synced_version = own_version(&list.lists, &list.id, &reported, issuer).await?;
+            let synced_version =
+                local_sync_version(&list.lists, &list.id, &reported, issuer).await?;
             source(&device, reported.source.model.clone()).map(|source| {
                 SyncState::new(
                     &id,
@@ -221,7 +223,7 @@ pub(super) async fn of_site(
 }
 
 /// The devices that a list is for.
-pub(super) fn devices_of(list: &ListId) -> Filter {
+pub(super) fn site_filter(list: &ListId) -> Filter {
     Filter {
         site: Some(list.site.clone()),
         ..Filter::default()
@@ -246,7 +248,7 @@ pub(super) fn source(device: &DeviceView, model: Option<String>) -> Result<Sourc
 
 /// Returns `true` if personal names may be sent to the device and stored from its events.
 pub(crate) fn is_in_dev_mode(device: &DeviceView) -> bool {
-    let mode = device.record.attributes.free.get(DEV_MODE);
+    let mode = device.record.attributes.free_form.get(DEV_MODE);
     mode.is_some_and(|mode| mode.eq_ignore_ascii_case("true"))
 }
 
@@ -286,7 +288,7 @@ pub(super) async fn write(
 
 /// Prompts a device to sync. An MQTT device receives a delta. Returns `false` if the device has
 /// never fetched this list.
-pub(super) async fn prompt(
+pub(super) async fn request_sync(
     context: &Context,
     id: DeviceId,
     list: &str,

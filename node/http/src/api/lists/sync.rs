@@ -130,7 +130,7 @@ pub(super) async fn sync(
         .await?;
 
     let now = context.services.clock.wall();
-    let mut after = before.after(source.clone(), since, &diff, now);
+    let mut after = before.after_sync(source.clone(), since, &diff, now);
     after.checksum = Some(summary.checksum.clone());
 
     let envelope = body::bytes(&EnrollmentSync {

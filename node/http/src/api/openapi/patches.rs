@@ -45,7 +45,9 @@ fn convert(schema: &mut Value, schemas: &mut Schemas) {
     for (keyword, value) in schema {
         match (keyword.as_str(), value) {
             ("$ref", Value::String(reference)) => {
-                if let Some(name) = define(reference.trim_start_matches(PREFIX), schemas) {
+                if let Some(name) =
+                    define_patch_schema(reference.trim_start_matches(PREFIX), schemas)
+                {
                     *reference = format!("{PREFIX}{name}");
                 }
             },
@@ -72,7 +74,7 @@ fn convert(schema: &mut Value, schemas: &mut Schemas) {
 }
 
 /// Defines the patch of a named object, and returns its name. Other schemas need none.
-fn define(name: &str, schemas: &mut Schemas) -> Option<String> {
+fn define_patch_schema(name: &str, schemas: &mut Schemas) -> Option<String> {
     let source = schemas.get(name)?;
     if source.get("properties").is_none() || ALREADY_PATCHES.contains(&name) {
         return None;

@@ -56,14 +56,14 @@ const COMMON_KINDS: [Kind; 10] = [
 
 impl IntoResponses for CommonErrors {
     fn responses() -> Responses {
-        declare(&COMMON_KINDS)
+        problem_responses(&COMMON_KINDS)
     }
 }
 
 impl IntoResponses for ResourceErrors {
     fn responses() -> Responses {
-        let mut responses = declare(&COMMON_KINDS);
-        responses.extend(declare(&[Kind::NotFound]));
+        let mut responses = problem_responses(&COMMON_KINDS);
+        responses.extend(problem_responses(&[Kind::NotFound]));
         responses
     }
 }
@@ -77,7 +77,7 @@ impl IntoResponses for DeviceErrors {
 impl IntoResponses for WriteErrors {
     fn responses() -> Responses {
         let mut responses = DeviceErrors::responses();
-        responses.extend(declare(&[
+        responses.extend(problem_responses(&[
             Kind::Conflict,
             Kind::PreconditionFailed,
             Kind::UnsupportedMediaType,
@@ -89,7 +89,7 @@ impl IntoResponses for WriteErrors {
 impl IntoResponses for LoginErrors {
     fn responses() -> Responses {
         let mut responses = ResourceErrors::responses();
-        responses.extend(declare(&[Kind::UnsupportedMediaType]));
+        responses.extend(problem_responses(&[Kind::UnsupportedMediaType]));
         responses
     }
 }
@@ -97,7 +97,7 @@ impl IntoResponses for LoginErrors {
 impl IntoResponses for OidcErrors {
     fn responses() -> Responses {
         let mut responses = ResourceErrors::responses();
-        responses.extend(declare(&[Kind::Conflict, Kind::IdentityProvider]));
+        responses.extend(problem_responses(&[Kind::Conflict, Kind::IdentityProvider]));
         responses
     }
 }
@@ -105,24 +105,27 @@ impl IntoResponses for OidcErrors {
 impl IntoResponses for ChangeErrors {
     fn responses() -> Responses {
         let mut responses = ResourceErrors::responses();
-        responses.extend(declare(&[Kind::Conflict, Kind::UnsupportedMediaType]));
+        responses.extend(problem_responses(&[
+            Kind::Conflict,
+            Kind::UnsupportedMediaType,
+        ]));
         responses
     }
 }
 
 impl IntoResponses for FeedErrors {
     fn responses() -> Responses {
-        let mut responses = declare(&COMMON_KINDS);
-        responses.extend(declare(&[Kind::Conflict, Kind::CursorExpired]));
+        let mut responses = problem_responses(&COMMON_KINDS);
+        responses.extend(problem_responses(&[Kind::Conflict, Kind::CursorExpired]));
         responses
     }
 }
 
-fn declare(kinds: &[Kind]) -> Responses {
-    kinds.iter().map(|kind| declared(*kind)).collect()
+fn problem_responses(kinds: &[Kind]) -> Responses {
+    kinds.iter().map(|kind| problem_response(*kind)).collect()
 }
 
-fn declared(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
+fn problem_response(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
     let status = kind.status();
     let content = ContentBuilder::new()
         .schema(Some(Ref::from_schema_name("Problem")))

@@ -103,20 +103,20 @@ async fn attempt(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<DryRun>), Problem> {
-    let trial: ProfileTrial = body::parse_body(&headers, &body)?;
+    let request: ProfileTrial = body::parse_body(&headers, &body)?;
     let profile = read(&context, |catalog| catalog.profile(&name));
     let profile = profile.or_else(|| Profile::shipped(name.as_str()));
     let profile = profile.ok_or_else(|| Problem::not_found("profile", name.as_str()))?;
 
-    let dry_run = trial_payload(trial.payload, trial.payload_base64).and_then(|payload| {
-        let client = trial.client.as_deref().map(ClientId::parse).transpose();
+    let dry_run = trial_payload(request.payload, request.payload_base64).and_then(|payload| {
+        let client = request.client.as_deref().map(ClientId::parse).transpose();
         let client = client.map_err(|error| error.to_string())?;
         let payload = Bytes::from(payload);
         let now = context.services.clock.wall();
-        let dry_run = profile.dry_run(&trial.topic, payload.clone(), client, now);
+        let dry_run = profile.dry_run(&request.topic, payload.clone(), client, now);
         Ok((
             dry_run,
-            Message::from_cluster(trial.topic, payload, Qos::AtMostOnce, now),
+            Message::from_cluster(request.topic, payload, Qos::AtMostOnce, now),
         ))
     });
 

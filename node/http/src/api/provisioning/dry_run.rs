@@ -127,7 +127,7 @@ pub(crate) async fn attempt(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<TemplateTestResult>), Problem> {
-    let attempt: Attempt = body::parse_body(&headers, &body)?;
+    let request: Attempt = body::parse_body(&headers, &body)?;
     let mut stored_template = None;
     context.services.catalog.read(|catalog| {
         let template = catalog.get(Resource::Template, &name);
@@ -138,7 +138,7 @@ pub(crate) async fn attempt(
     let issuer = &context.services.issuer;
     // The route checks only the permission on templates.
     let scope = Scope(auth.principal.permissions.scope(Area::Devices, Verb::Read));
-    let chain = attempt
+    let chain = request
         .certificate
         .as_deref()
         .map(chain)
@@ -147,7 +147,7 @@ pub(crate) async fn attempt(
 
     let verification = chain
         .first()
-        .map(|_| issuer.try_proof(&chain, &name))
+        .map(|_| issuer.check_provisioning_proof(&chain, &name))
         .transpose();
     let is_first_connect = verification == Ok(Some(EnrolmentMethod::FirstConnect));
     let mut rejections = Vec::from_iter(check_template_usable(&template, &name, is_first_connect));
@@ -162,7 +162,7 @@ pub(crate) async fn attempt(
     } else {
         rejections.extend(check_hook_configured(issuer, &template));
         // The certificate ID is not known yet.
-        (CertificateId::new([0; 32]), attempt.parameters)
+        (CertificateId::new([0; 32]), request.parameters)
     };
 
     let device = match template.resolve_claim(&certificate.to_string(), parameters) {

@@ -59,7 +59,7 @@ async fn ca_certificates(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let cas = context.services.issuer.ca_certificates();
-    Ok(bundle(&headers, &cas, "application/pkcs7-mime"))
+    Ok(pkcs7_response(&headers, &cas, "application/pkcs7-mime"))
 }
 
 /// Issues a certificate for the device that the CSR names.
@@ -112,7 +112,7 @@ async fn try_sign(
         device,
         source: CertificateSource::New {
             request: csr,
-            authority: ca,
+            ca,
             validity: None,
         },
         attributes: EnrollmentAttributes::default(),
@@ -122,7 +122,7 @@ async fn try_sign(
 
     let certificate = [enrolled.certificate.der];
     let media_type = "application/pkcs7-mime; smime-type=certs-only";
-    Ok(bundle(headers, &certificate, media_type))
+    Ok(pkcs7_response(headers, &certificate, media_type))
 }
 
 /// Returns the HTTP Basic password, which is an API token. The user name is ignored.
@@ -136,7 +136,7 @@ fn password(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Encodes certificates as an EST response.
-fn bundle(
+fn pkcs7_response(
     request_headers: &HeaderMap,
     certificates: &[CertificateDer<'_>],
     media_type: &'static str,

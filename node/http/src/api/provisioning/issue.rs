@@ -159,7 +159,7 @@ pub(crate) async fn issue(
         device: id,
         source: CertificateSource::New {
             request: signing_request,
-            authority: None,
+            ca: None,
             validity,
         },
         attributes: EnrollmentAttributes::default(),

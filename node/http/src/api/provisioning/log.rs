@@ -43,7 +43,7 @@ pub(crate) async fn list(
             .into(),
         ..audit::filter(&parameters)?
     };
-    let before = parameters.after(AuditId::parse)?;
+    let before = parameters.parse_cursor(AuditId::parse)?;
     let limit = parameters.limit()?;
     let page = read_page(&context.services, &scope, &filter, before, limit).await?;
 

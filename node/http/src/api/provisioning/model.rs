@@ -56,10 +56,10 @@ impl From<Entry> for ProvisioningEntry {
         let outcome = text("code").or_else(|| text("outcome"));
 
         Self {
-            at: entry.stamp.at.into(),
+            at: entry.id.at.into(),
             door: text("door"),
-            by: entry.by,
-            certificate: if let AuditCredential::Certificate(certificate) = entry.proof {
+            by: entry.caller,
+            certificate: if let AuditCredential::Certificate(certificate) = entry.credential {
                 Some(certificate)
             } else {
                 None

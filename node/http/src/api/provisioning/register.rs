@@ -177,7 +177,7 @@ async fn provision(
         device: device.clone(),
         source: CertificateSource::New {
             request: signing_request,
-            authority: None,
+            ca: None,
             validity: validity("query:valid_for", query.valid_for.as_deref())?,
         },
         attributes: requested_attributes(&registration)?,

@@ -115,9 +115,9 @@ pub(super) async fn send(
             ..read(&context, |catalog| catalog.command(&name, payload.as_ref()))
         },
         delivery: Delivery::UntilAnswered,
-        expires: parse_time_limit("expires", request.expires.as_deref())?,
+        start_timeout: parse_time_limit("expires", request.expires.as_deref())?,
         timeout: Some(parse_time_limit("timeout", request.timeout.as_deref())?),
-        by: principal.name.to_string(),
+        sender: principal.name.to_string(),
         annotations: String::new(),
     };
 
@@ -300,11 +300,11 @@ pub(crate) async fn page(
 
     let reader = ExecutionReader::new(&Scope(device_scope))?;
     let listing = Listing {
-        of: scope,
+        scope,
         statuses,
         command: None,
-        among: None,
-        after: parameters.after(|key| Some(key.to_owned()))?,
+        device_query: None,
+        after: parameters.parse_cursor(|key| Some(key.to_owned()))?,
         limit: parameters.limit()?,
     };
 

@@ -224,7 +224,7 @@ async fn control_rollout(
             ..operation.into()
         }),
         conditions: Conditions::default(),
-        by: principal.name.to_string(),
+        caller: principal.name.to_string(),
     };
     let result = context.services.catalog.change(change).await;
     result.map_err(|error| problem(error, &Conditions::default()))?;

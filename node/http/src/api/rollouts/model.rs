@@ -116,7 +116,7 @@ impl RolloutStatus {
             version: pin.version.clone(),
             sha256: pin.sha256.clone(),
         });
-        let count = |observed: Observed| {
+        let counts_by_status = |observed: Observed| {
             Status::ALL.map(|item| (item.as_str().to_owned(), observed.counts.get(item)))
         };
 
@@ -134,7 +134,7 @@ impl RolloutStatus {
             },
             stage: status.stage,
             stages: rollout.definition.stages.len(),
-            counts: observed.map(|observed| count(observed).into()),
+            counts: observed.map(|observed| counts_by_status(observed).into()),
             history: history.collect(),
             artifacts: artifacts.collect(),
         }
@@ -243,8 +243,8 @@ impl From<execution::Execution> for Execution {
             result: execution
                 .result
                 .and_then(|text| serde_json::from_str(&text).ok()),
-            attempts: execution.number,
-            queued_at: (execution.number > 0).then(|| execution.queued_at.into()),
+            attempts: execution.attempt,
+            queued_at: (execution.attempt > 0).then(|| execution.queued_at.into()),
             started_at: execution.started_at.map(Into::into),
             deadline: execution.deadline.map(Into::into),
             updated_at: execution.updated_at.into(),

@@ -69,7 +69,8 @@ pub(super) async fn statuses(
     let with_ended = query.ended;
     let limit = page_size(query.limit.as_deref())?;
 
-    let mut rollouts = queries::visible(&context.services, &scope, current(&context)).await?;
+    let mut rollouts =
+        queries::visible(&context.services, &scope, current_rollouts(&context)).await?;
     rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
     rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
     let page: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
@@ -91,7 +92,7 @@ pub(super) async fn statuses(
     }))
 }
 
-fn current(context: &Context) -> Vec<Arc<Rollout>> {
+fn current_rollouts(context: &Context) -> Vec<Arc<Rollout>> {
     let mut cache = context.rollouts.lock();
     *cache = read(context, |catalog| cache.updated(catalog, 0))
         .with_availability(&context.services.cluster.0.artifacts.availability());

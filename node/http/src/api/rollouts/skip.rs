@@ -14,10 +14,10 @@ use crate::problem::Problem;
 pub(super) async fn cancel_absent(context: &Context, rollout: &Rollout) -> Result<(), Problem> {
     let executions = context.services.fleet.executions()?;
     let mut listing = Listing {
-        of: ExecutionScope::Rollout(rollout.id()),
+        scope: ExecutionScope::Rollout(rollout.id()),
         statuses: vec![Status::Queued, Status::Sent],
         command: None,
-        among: None,
+        device_query: None,
         after: None,
         limit: 8 * LOOKUP_CONCURRENCY,
     };

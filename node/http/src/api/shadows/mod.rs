@@ -115,9 +115,9 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let limit = parameters.limit()?;
-    let after = parameters.after(|key| ShadowName::parse(key).ok())?;
+    let after = parameters.parse_cursor(|key| ShadowName::parse(key).ok())?;
 
-    let classic = classic_of(id);
+    let classic = classic_shadow_path(id);
     let includes_classic = after.is_none() && read(&context, &classic).await?.is_some();
     // After a page that ended with the classic shadow, continue with the first named one.
     let after = after.filter(|name| *name != classic.name);
@@ -178,7 +178,7 @@ pub(super) async fn get(
     } else {
         read(&context, &path).await?
     };
-    let reply = reply.ok_or_else(|| unknown(&path))?;
+    let reply = reply.ok_or_else(|| shadow_not_found(&path))?;
 
     let tag = (header::ETAG, etag::for_version(reply.version));
     if conditions
@@ -351,7 +351,7 @@ pub(super) async fn delete(
 
 /// Deletes every shadow of a device and returns their number.
 pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize, Problem> {
-    let mut names = vec![classic_of(id.clone()).name];
+    let mut names = vec![classic_shadow_path(id.clone()).name];
     let mut deleted = 0;
     let mut after = None;
 
@@ -395,7 +395,7 @@ pub(super) async fn report(
     result.map(drop)
 }
 
-fn classic_of(id: DeviceId) -> ShadowPath {
+fn classic_shadow_path(id: DeviceId) -> ShadowPath {
     let name = ShadowName::parse(CLASSIC).expect("the classic shadow's name is valid");
     ShadowPath { id, name }
 }
@@ -489,6 +489,6 @@ fn write_response(status: StatusCode, path: ShadowPath, reply: WriteReply) -> Re
         .into_response()
 }
 
-fn unknown(path: &ShadowPath) -> Problem {
+fn shadow_not_found(path: &ShadowPath) -> Problem {
     Problem::not_found("shadow", path.name.as_str())
 }

@@ -6,7 +6,7 @@ use umbel_core::{
     shadow::{Rejection, Reply},
 };
 
-use super::unknown;
+use super::shadow_not_found;
 use crate::{
     api::input::ShadowPath,
     problem::{Kind, Problem},
@@ -26,12 +26,12 @@ pub(super) fn decode_reply<T: DeserializeOwned>(
             tracing::error!(%error, "cannot decode the reply of the shadow service");
             Problem::new(Kind::Internal)
         }),
-        Reply::Rejected(rejection) => Err(rejected(rejection, path)),
+        Reply::Rejected(rejection) => Err(rejection_problem(rejection, path)),
     }
 }
 
 /// Converts a shadow error to problem details.
-fn rejected(Rejection { error, body }: Rejection, path: &ShadowPath) -> Problem {
+fn rejection_problem(Rejection { error, body }: Rejection, path: &ShadowPath) -> Problem {
     if let Ok(SchemaRejection { violation }) = serde_json::from_slice(&body) {
         let pointer = format!("#/desired{}", violation.pointer);
         return Problem::invalid(pointer, "schema", violation.detail).with_detail(error.message);
@@ -39,7 +39,7 @@ fn rejected(Rejection { error, body }: Rejection, path: &ShadowPath) -> Problem 
 
     let kind = match error.code {
         400 => return Problem::invalid("#", "invalid", error.message),
-        404 => return unknown(path),
+        404 => return shadow_not_found(path),
         401 | 403 => Kind::Forbidden,
         // A version is sent only for conditional requests.
         409 => Kind::PreconditionFailed,

@@ -222,7 +222,7 @@ async fn retry(
     State(context): State<Context>,
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<DeadLetterCount>, Problem> {
-    Ok(counted(
+    Ok(count_response(
         &sinks(&context, &name)?.retry_dead_letters(name).await,
     ))
 }
@@ -242,7 +242,7 @@ async fn delete(
     State(context): State<Context>,
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<DeadLetterCount>, Problem> {
-    Ok(counted(
+    Ok(count_response(
         &sinks(&context, &name)?.delete_dead_letters(name).await,
     ))
 }
@@ -254,7 +254,7 @@ fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a SinkService, Probl
     sinks.ok_or_else(|| Problem::not_found("sink", name.as_str()))
 }
 
-fn counted(total: &Gathered<u64>) -> Json<DeadLetterCount> {
+fn count_response(total: &Gathered<u64>) -> Json<DeadLetterCount> {
     Json(DeadLetterCount {
         count: total.merged,
         missing_nodes: total.missing.iter().map(|node| node.0).collect(),

@@ -83,7 +83,7 @@ impl From<ConflictingWrite> for SiteWrite {
                 .ok()
         };
         Self {
-            end: write.end.as_str(),
+            end: write.side.as_str(),
             at: write.at.into(),
             value: write.value.and_then(json),
         }
@@ -110,10 +110,10 @@ impl From<Conflict> for SiteConflict {
             device: conflict.item.device().map(ToString::to_string),
             name,
             explanation: conflict.explanation(),
-            member: conflict.clash.member,
-            reason: conflict.clash.why.as_str(),
-            kept: conflict.clash.kept.into(),
-            lost: conflict.clash.lost.into(),
+            member: conflict.details.pointer,
+            reason: conflict.details.reason.as_str(),
+            kept: conflict.details.winner.into(),
+            lost: conflict.details.loser.into(),
         }
     }
 }
@@ -144,7 +144,7 @@ pub(super) async fn list(
     let device = query.device.as_deref().map(DeviceId::parse).transpose();
     let device =
         device.map_err(|error| Problem::invalid("query:device", "invalid", error.to_string()))?;
-    let after = parameters.after(|key| Some(key.to_owned()))?;
+    let after = parameters.parse_cursor(|key| Some(key.to_owned()))?;
     let limit = parameters.limit()?;
 
     let page = reader

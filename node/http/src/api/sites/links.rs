@@ -91,15 +91,15 @@ impl SiteLink {
             state: link.state(backlog, now).as_str(),
             to_send: backlog.count,
             events_to_send: status.has_events,
-            to_receive: link.to_receive,
+            to_receive: link.peer_backlog,
             oldest_unsent_at: backlog.oldest.map(Into::into),
             last_exchange_at: link.last_exchange.map(Into::into),
             last_error: link.last_error.map(|error| SiteLinkError {
                 at: error.at.into(),
                 message: error.message,
             }),
-            every_seconds: link.pace.every.as_secs(),
-            live: link.pace.is_live,
+            every_seconds: link.schedule.period.as_secs(),
+            live: link.schedule.is_live,
             sent: link.sent,
             received: link.received,
             clock_offset_ms: link.clock_offset_ms,
@@ -158,9 +158,9 @@ pub(super) struct SitePace {
 
 impl SitePace {
     fn apply_to(&self, current: SyncSchedule) -> Result<SyncSchedule, Problem> {
-        let interval = self.every_seconds.unwrap_or(current.every.as_secs());
+        let interval = self.every_seconds.unwrap_or(current.period.as_secs());
         Ok(SyncSchedule {
-            every: seconds(
+            period: seconds(
                 "#/every_seconds",
                 interval,
                 SyncSchedule::INTERVAL_MAX.as_secs(),
@@ -301,7 +301,7 @@ pub(super) async fn set(
         status(&context, &Scope::UNRESTRICTED, &name)
             .await?
             .link
-            .pace,
+            .schedule,
     )?;
     site_links(&context)?
         .sync(&Scope::UNRESTRICTED, &name, Some(schedule))
@@ -356,7 +356,7 @@ pub(super) async fn invite(
     JsonBody(request): JsonBody<SiteTokenWanted>,
 ) -> Result<(StatusCode, Extension<Change>, Json<SiteToken>), Problem> {
     let change = Change::created(&body::to_fields(&request));
-    let invite = SiteTokenRequest {
+    let token_request = SiteTokenRequest {
         urls: request.urls,
         ttl: seconds(
             "#/ttl_seconds",
@@ -367,7 +367,7 @@ pub(super) async fn invite(
         author: principal.name.to_string(),
     };
 
-    let (token, expires_at) = site_links(&context)?.invite(&name, invite).await?;
+    let (token, expires_at) = site_links(&context)?.invite(&name, token_request).await?;
     let token = SiteToken {
         token: token.reveal().to_owned(),
         expires_at: expires_at.into(),

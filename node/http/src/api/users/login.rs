@@ -130,7 +130,7 @@ fn claimed_principal(context: &Context, name: &str) -> Extensions {
     }
     let mut extensions = Extensions::new();
     if is_known {
-        extensions.insert(Principal::claimed(name));
+        extensions.insert(Principal::with_unverified_name(name));
     }
     extensions
 }

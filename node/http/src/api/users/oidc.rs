@@ -168,8 +168,8 @@ async fn complete_login(
         },
         Err(error) => {
             let mut extensions = Extensions::new();
-            if let AuthenticationError::LoginForbidden { who: user, .. } = &error {
-                extensions.insert(Principal::claimed(user));
+            if let AuthenticationError::LoginForbidden { user, .. } = &error {
+                extensions.insert(Principal::with_unverified_name(user));
             }
             let mut response = Problem::from(error).into_response();
             response.extensions_mut().extend(extensions);
@@ -211,7 +211,7 @@ impl Context {
         let host = headers
             .get(header::HOST)
             .and_then(|host| host.to_str().ok());
-        let host = host.ok_or_else(|| Problem::header("Host"))?;
+        let host = host.ok_or_else(|| Problem::malformed_header("Host"))?;
         Ok(format!("https://{host}"))
     }
 }

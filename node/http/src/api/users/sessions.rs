@@ -107,7 +107,7 @@ pub(crate) async fn list_all(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
-    let after = parameters.after(|key| Name::parse(key).ok())?;
+    let after = parameters.parse_cursor(|key| Name::parse(key).ok())?;
     let query: UserFilterParams = parameters.parse()?;
     let user = query.user.as_deref();
     if user.is_some_and(|user| Name::parse(user).is_err()) {

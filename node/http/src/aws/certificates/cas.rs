@@ -26,7 +26,7 @@ use umbel_core::{
 use umbel_pki::{ValidityPeriod, certificate_id};
 use umbel_services::{access::Scope, json::merge_objects};
 
-use super::refused as certificate_refused;
+use super::map_certificate_error as certificate_refused;
 use crate::{
     audit,
     aws::{
@@ -43,7 +43,7 @@ use crate::{
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
         GET "/registrationcode" => code, Scoped(Catalog(Kind::Authority), Write);
-        DELETE "/registrationcode" => keep_code,
+        DELETE "/registrationcode" => delete_registration_code,
             Scoped(Catalog(Kind::Authority), Write), ("registrationcode", "delete");
         GET "/cacertificate/{authority}" => describe, Scoped(Catalog(Kind::Authority), Read);
         PUT "/cacertificate/{authority}" => update,
@@ -51,7 +51,7 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
         DELETE "/cacertificate/{authority}" => delete,
             Scoped(Catalog(Kind::Authority), Delete), ("authority", "delete");
         GET "/cacertificates" => list, Scoped(Catalog(Kind::Authority), Read);
-        GET "/certificates-by-ca/{authority}" => signed, Scoped(Certificates, Read);
+        GET "/certificates-by-ca/{authority}" => list_certificates_by_ca, Scoped(Certificates, Read);
     }
 }
 
@@ -126,7 +126,7 @@ async fn code(call: Call, _access: CaAccess) -> Result<Response, AwsError> {
 }
 
 /// `DeleteRegistrationCode`. A no-op, because the cluster's code is fixed.
-async fn keep_code(_access: CaAccess) -> Result<Response, AwsError> {
+async fn delete_registration_code(_access: CaAccess) -> Result<Response, AwsError> {
     Ok((Extension(audit::Change::Nothing), json_response(json!({}))).into_response())
 }
 
@@ -193,14 +193,14 @@ async fn list(call: Call, parameters: Parameters, _access: CaAccess) -> Result<R
 }
 
 /// `ListCertificatesByCA`.
-async fn signed(
+async fn list_certificates_by_ca(
     call: Call,
     Extension(scope): Extension<Scope>,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let filter = Filter {
-        issuer: Some(id_of(&id)?),
+        issuer: Some(parse_ca_id(&id)?),
         ..Filter::default()
     };
     super::list_response(&call, &scope, &parameters, filter).await
@@ -266,7 +266,7 @@ async fn delete(call: Call, Segment(id): Segment, _access: CaAccess) -> Result<R
     if !ca.spec.first_connect.is_inactive {
         return state_error("The CA certificate is active: make it INACTIVE before you delete it");
     }
-    if has_active(&call, ca.id).await? {
+    if has_active_certificates(&call, ca.id).await? {
         return state_error(
             "Active certificates of devices are signed by this CA, and no device could connect with them any more: make them INACTIVE before you delete it",
         );
@@ -279,7 +279,7 @@ async fn delete(call: Call, Segment(id): Segment, _access: CaAccess) -> Result<R
     Ok(json_response(json!({})))
 }
 
-async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError> {
+async fn has_active_certificates(call: &Call, issuer: CertificateId) -> Result<bool, AwsError> {
     let filter = Filter {
         issuer: Some(issuer),
         statuses: vec![Status::Active],
@@ -343,17 +343,17 @@ pub(crate) fn is_known(call: &Call, id: CertificateId) -> bool {
 }
 
 fn find_ca(call: &Call, id: &str) -> Result<CatalogCa, AwsError> {
-    let ca_id = id_of(id)?;
+    let ca_id = parse_ca_id(id)?;
     let matching_ca = all(call).into_iter().find(|ca| ca.id == ca_id);
     matching_ca.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
 }
 
 /// Returns the catalog name of the CA with this certificate ID.
-pub(crate) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
+pub(crate) fn find_ca_name(call: &Call, id: &str) -> Result<Name, AwsError> {
     find_ca(call, id).map(|ca| ca.name)
 }
 
-fn id_of(id: &str) -> Result<CertificateId, AwsError> {
+fn parse_ca_id(id: &str) -> Result<CertificateId, AwsError> {
     let parsed = id.parse();
     parsed.map_err(|error: umbel_core::certificates::CertificateIdError| {
         AwsError::invalid(error.to_string())

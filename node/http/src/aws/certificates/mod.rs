@@ -53,7 +53,7 @@ pub(super) fn routes() -> Vec<Route> {
         POST "/keys-and-certificate" => create_with_keys,
             Scoped(Certificates, Write), ("certificate", "create");
         GET "/certificates" => list, Scoped(Certificates, Read);
-        POST "/certificates" => create_from_request, InHandler, ("certificate", "create");
+        POST "/certificates" => create_from_csr, InHandler, ("certificate", "create");
         POST "/certificate/register" => register,
             Scoped(Certificates, Write), ("certificate", "create");
         POST WITHOUT_CA => register,
@@ -77,7 +77,7 @@ struct CreateCertificateFromCsrRequest {
 }
 
 /// `CreateCertificateFromCsr`.
-async fn create_from_request(
+async fn create_from_csr(
     call: Call,
     parameters: Parameters,
     body: Bytes,
@@ -197,12 +197,17 @@ async fn register(
 
     let name = id.to_string();
     let arn = call.arn("cert", &name);
-    if certificates.get(id).await.map_err(refused)?.is_some() {
+    if certificates
+        .get(id)
+        .await
+        .map_err(map_certificate_error)?
+        .is_some()
+    {
         let message = "The certificate is already registered";
         return Err(AwsError::exists(message, name, arn));
     }
 
-    let stored = registration.commit().await.map_err(refused)?;
+    let stored = registration.commit().await.map_err(map_certificate_error)?;
     let change = Change::created(&audit_fields(&stored));
     let response = json_response(json!({ "certificateArn": arn, "certificateId": name }));
     Ok((Extension(change), response).into_response())
@@ -269,7 +274,7 @@ async fn update(
 
     let certificate = find_certificate(&call, &scope, &id).await?;
     let update = certificate.set_status(&call.services, status);
-    update.await.map_err(refused)?;
+    update.await.map_err(map_certificate_error)?;
 
     let updated = Certificate {
         status,
@@ -291,7 +296,7 @@ async fn delete(
         let message = "The certificate is active: make it INACTIVE before you delete it";
         return Err(AwsError::new(Exception::CertificateState, message));
     }
-    if let Some(thing) = attached(&certificate) {
+    if let Some(thing) = attached_thing(&certificate) {
         let message =
             format!("The certificate is attached to {thing}: detach it before you delete it");
         return Err(AwsError::new(Exception::DeleteConflict, message));
@@ -306,14 +311,14 @@ async fn delete(
     }
 
     let deletion = certificate.delete(&call.services);
-    deletion.await.map_err(refused)?;
+    deletion.await.map_err(map_certificate_error)?;
     let change = Change::deleted(&audit_fields(&certificate));
     Ok((Extension(change), json_response(json!({}))).into_response())
 }
 
 /// Returns the explicitly attached thing. A certificate that names its device is not attached and
 /// cannot be detached.
-pub(super) fn attached(certificate: &Certificate) -> Option<&str> {
+pub(super) fn attached_thing(certificate: &Certificate) -> Option<&str> {
     let device = certificate.device.as_ref()?.as_str();
     (device != certificate.common_name || certificate.is_trusted_without_ca()).then_some(device)
 }
@@ -340,14 +345,14 @@ pub(super) async fn page(
             limit: u16::try_from(limit).unwrap_or(u16::MAX),
         };
         let page = certificates
-            .by_age(scope, filter, request)
+            .list_by_age(scope, filter, request)
             .await
-            .map_err(refused)?;
+            .map_err(map_certificate_error)?;
         let next = page.next.map(|(created_at, id)| marker(created_at, &id));
         Ok((page.certificates, next))
     } else {
         let page = certificates.list(scope, filter, after.map(|(_, id)| id), limit);
-        let page = page.await.map_err(refused)?;
+        let page = page.await.map_err(map_certificate_error)?;
         let next = page.next.map(|id| marker(Timestamp::default(), &id));
         Ok((page.certificates, next))
     }
@@ -359,14 +364,14 @@ pub(super) async fn find_certificate(
     scope: &Scope,
     id: &str,
 ) -> Result<ScopedCertificate, AwsError> {
-    let unknown = || AwsError::not_found(format!("The certificate given ID {id} was not found."));
+    let not_found = || AwsError::not_found(format!("The certificate given ID {id} was not found."));
     let id: CertificateId =
         id.parse()
             .map_err(|error: umbel_core::certificates::CertificateIdError| {
                 AwsError::invalid(error.to_string())
             })?;
-    let certificates = call.services.certificates.find(scope, id).await;
-    certificates.map_err(refused)?.ok_or_else(unknown)
+    let result = call.services.certificates.find(scope, id).await;
+    result.map_err(map_certificate_error)?.ok_or_else(not_found)
 }
 
 fn parse_settable_status(text: &str) -> Result<Status, AwsError> {
@@ -408,7 +413,7 @@ pub(super) fn audit_fields(certificate: &Certificate) -> JsonObject {
     fields
 }
 
-pub(super) fn refused(error: Refused) -> AwsError {
+pub(super) fn map_certificate_error(error: Refused) -> AwsError {
     if let Refused::Certificate(CertificateError::Conflict(conflict)) = &error
         && matches!(
             conflict,

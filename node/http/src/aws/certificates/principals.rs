@@ -15,7 +15,7 @@ use umbel_core::{
 };
 use umbel_services::{access::Scope, certificates::ScopedCertificate};
 
-use super::{attached, audit_fields, find_certificate, refused};
+use super::{attached_thing, audit_fields, find_certificate, map_certificate_error};
 use crate::{
     audit::Change,
     aws::{
@@ -37,13 +37,13 @@ const NON_EXCLUSIVE: &str = "NON_EXCLUSIVE_THING";
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
-        GET "/things/{id}/principals" => of_thing, Scoped(Certificates, Read);
+        GET "/things/{id}/principals" => list_thing_principals, Scoped(Certificates, Read);
         PUT "/things/{id}/principals" => attach, Scoped(Certificates, Write), ("device", "attach");
         DELETE "/things/{id}/principals" => detach,
             Scoped(Certificates, Write), ("device", "detach");
-        GET "/principals/things" => things_of, Scoped(Certificates, Read);
-        GET "/principals/things-v2" => things_of_v2, Scoped(Certificates, Read);
-        GET "/things/{id}/principals-v2" => of_thing_v2, Scoped(Certificates, Read);
+        GET "/principals/things" => list_principal_things, Scoped(Certificates, Read);
+        GET "/principals/things-v2" => list_principal_things_v2, Scoped(Certificates, Read);
+        GET "/things/{id}/principals-v2" => list_thing_principals_v2, Scoped(Certificates, Read);
     }
 }
 
@@ -61,7 +61,7 @@ async fn attach(
 
     if let Some(device) = &certificate.device {
         let is_exclusive = parameters.get("thingPrincipalType") == Some(EXCLUSIVE);
-        if is_exclusive || !certificate.is_aws_style() || attached(&certificate).is_none() {
+        if is_exclusive || !certificate.is_aws_style() || attached_thing(&certificate).is_none() {
             let message = format!(
                 "The certificate belongs to {device}: only a registered certificate can have several things, and not as {EXCLUSIVE}"
             );
@@ -88,7 +88,7 @@ async fn detach(
         return Ok(change_response(Change::Nothing));
     }
 
-    if attached(&certificate).is_none() {
+    if attached_thing(&certificate).is_none() {
         let message = "The certificate names this thing, so it cannot belong to another: make it INACTIVE instead";
         return Err(AwsError::invalid(message));
     }
@@ -105,7 +105,7 @@ async fn detach(
 }
 
 /// `ListThingPrincipals`.
-async fn of_thing(
+async fn list_thing_principals(
     call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -118,7 +118,7 @@ async fn of_thing(
 }
 
 /// `ListThingPrincipalsV2`.
-async fn of_thing_v2(
+async fn list_thing_principals_v2(
     call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -131,7 +131,7 @@ async fn of_thing_v2(
 }
 
 /// `ListPrincipalThingsV2`.
-async fn things_of_v2(
+async fn list_principal_things_v2(
     call: Call,
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
@@ -180,7 +180,7 @@ async fn arns(
     parameters: &Parameters,
 ) -> Result<(Vec<(String, &'static str)>, Option<String>), AwsError> {
     let scope = call.authorize(Verb::Read, Area::Certificates)?;
-    let thing = input::thing(thing)?;
+    let thing = input::parse_thing_name(thing)?;
     things::find_thing(call, &call.authorize(Verb::Read, Area::Devices)?, &thing).await?;
 
     let filter = Filter {
@@ -193,7 +193,7 @@ async fn arns(
         .services
         .certificates
         .list(&scope, filter, after, limit);
-    let page = page.await.map_err(refused)?;
+    let page = page.await.map_err(map_certificate_error)?;
     let certificates = page.certificates;
     let arns = certificates.iter().map(|certificate| {
         (
@@ -206,7 +206,7 @@ async fn arns(
 }
 
 /// `ListPrincipalThings`.
-async fn things_of(
+async fn list_principal_things(
     call: Call,
     Extension(scope): Extension<Scope>,
     headers: HeaderMap,
@@ -217,7 +217,10 @@ async fn things_of(
 }
 
 /// Returns `true` if a certificate is attached to the thing, which prevents its deletion.
-pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
+pub(crate) async fn has_attached_certificates(
+    call: &Call,
+    thing: &DeviceId,
+) -> Result<bool, AwsError> {
     let certificates = &call.services.certificates;
     let mut after = None;
     loop {
@@ -228,12 +231,12 @@ pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, 
         let page = certificates
             .list(&Scope::UNRESTRICTED, filter, after, SCAN_PAGE_SIZE)
             .await
-            .map_err(refused)?;
+            .map_err(map_certificate_error)?;
 
         if page
             .certificates
             .iter()
-            .any(|certificate| attached(certificate).is_some())
+            .any(|certificate| attached_thing(certificate).is_some())
         {
             return Ok(true);
         }
@@ -254,7 +257,7 @@ async fn resolve_thing_and_principal(
     headers: &HeaderMap,
 ) -> Result<(DeviceId, ScopedCertificate), AwsError> {
     let scope = call.authorize(Verb::Write, Area::Certificates)?;
-    let thing = input::thing(thing)?;
+    let thing = input::parse_thing_name(thing)?;
     things::find_thing(call, &call.authorize(Verb::Read, Area::Devices)?, &thing).await?;
     let certificate = principal(call, &scope, headers).await?;
     Ok((thing, certificate))
@@ -286,7 +289,7 @@ async fn assign(
 ) -> Result<Response, AwsError> {
     let before = audit_fields(&certificate);
     let stored = certificate.assign(&call.services, devices).await;
-    let stored = stored.map_err(refused)?;
+    let stored = stored.map_err(map_certificate_error)?;
     Ok(change_response(Change::replaced(
         Some(&before),
         &audit_fields(&stored),

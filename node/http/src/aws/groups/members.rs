@@ -23,7 +23,7 @@ use crate::{
         catalog::{GROUPS, parse_name, read},
         error::AwsError,
         input::{self, Parameters, Segment},
-        names::name_of,
+        names::resolve_resource_name,
         pagination::{after, limit, page},
         routes::{Route, routes},
         things::{edit, find_thing},
@@ -40,8 +40,8 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
         PUT "/thing-groups/addThingToThingGroup" => add, InHandler, ("device", "change");
         PUT "/thing-groups/removeThingFromThingGroup" => remove, InHandler, ("device", "change");
         PUT "/thing-groups/updateThingGroupsForThing" => update, InHandler, ("device", "change");
-        GET "/thing-groups/{name}/things" => things_of, Scoped(Devices, Read);
-        GET "/things/{id}/thing-groups" => groups_of, Scoped(Devices, Read);
+        GET "/thing-groups/{name}/things" => list_things_in_group, Scoped(Devices, Read);
+        GET "/things/{id}/thing-groups" => list_groups_for_thing, Scoped(Devices, Read);
     }
 }
 
@@ -65,7 +65,7 @@ struct MembershipRequest {
 
 impl MembershipRequest {
     fn group(&self) -> Result<String, AwsError> {
-        name_of(
+        resolve_resource_name(
             "thinggroup",
             self.group.as_deref(),
             self.group_arn.as_deref(),
@@ -76,30 +76,30 @@ impl MembershipRequest {
 /// `AddThingToThingGroup`. Idempotent.
 async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let request: MembershipRequest = parse_body(&body)?;
-    regroup(&call, &request, &[request.group()?], &[]).await
+    update_memberships(&call, &request, &[request.group()?], &[]).await
 }
 
 /// `RemoveThingFromThingGroup`. Idempotent.
 async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let request: MembershipRequest = parse_body(&body)?;
-    regroup(&call, &request, &[], &[request.group()?]).await
+    update_memberships(&call, &request, &[], &[request.group()?]).await
 }
 
 /// `UpdateThingGroupsForThing`.
 async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let request: MembershipRequest = parse_body(&body)?;
-    regroup(&call, &request, &request.new, &request.old).await
+    update_memberships(&call, &request, &request.new, &request.old).await
 }
 
-async fn regroup(
+async fn update_memberships(
     call: &Call,
     request: &MembershipRequest,
     to_add: &[String],
     to_remove: &[String],
 ) -> Result<Response, AwsError> {
     let scope = call.authorize(Verb::Write, Area::Devices)?;
-    let thing = name_of("thing", request.name.as_deref(), request.arn.as_deref())?;
-    let thing = input::thing(&thing)?;
+    let thing = resolve_resource_name("thing", request.name.as_deref(), request.arn.as_deref())?;
+    let thing = input::parse_thing_name(&thing)?;
 
     let mut added_groups = BTreeSet::new();
     for name in to_add {
@@ -116,7 +116,7 @@ async fn regroup(
         let unknown = to_remove.difference(current);
         let mut unknown = unknown.filter(|name| GROUPS.find(call, name).is_none());
         if let Some(name) = unknown.next() {
-            return Err(GROUPS.unknown(name.as_str()));
+            return Err(GROUPS.not_found_error(name.as_str()));
         }
 
         let next = current
@@ -130,7 +130,7 @@ async fn regroup(
 }
 
 /// `ListThingGroupsForThing`: both static and dynamic groups.
-async fn groups_of(
+async fn list_groups_for_thing(
     call: Call,
     Extension(scope): Extension<Scope>,
     Segment(thing): Segment,
@@ -139,7 +139,7 @@ async fn groups_of(
     let limit = limit(&parameters, "maxResults")?;
     let after = after(&parameters)?;
 
-    let thing = input::thing(&thing)?;
+    let thing = input::parse_thing_name(&thing)?;
     let device = find_thing(&call, &scope, &thing).await?;
     let names: BTreeSet<Name> = read(&call, |catalog| {
         let groups = device.record.attributes.groups.iter();
@@ -162,7 +162,7 @@ async fn groups_of(
 }
 
 /// `ListThingsInThingGroup`. A short page may still have a successor.
-async fn things_of(
+async fn list_things_in_group(
     call: Call,
     Extension(scope): Extension<Scope>,
     Segment(name): Segment,

@@ -244,7 +244,7 @@ async fn change(
 
     let verb = Verb::Merge(patch.to_string());
     let expected = request.expected_version;
-    let expected = expected.map(|version| revision_of(call, &name, &group, version));
+    let expected = expected.map(|version| expected_revision(call, &name, &group, version));
     let update = GROUPS.change(call, &name, verb, expected);
     let version = update.await?;
     Ok(json_response(json!({ "version": version })))
@@ -252,7 +252,7 @@ async fn change(
 
 /// The revision that a caller's `expectedVersion` stands for. Tags and policy attachments create revisions here, but do not
 /// change the version on AWS, and Terraform changes the tags before it sends the version that it read.
-fn revision_of(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 {
+fn expected_revision(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 {
     let older = call.services.catalog.older(GROUPS.kind, name);
     let older = older.ok().flatten().unwrap_or_default();
     let snapshot = older.iter().find(|resource| resource.revision == version);
@@ -298,7 +298,7 @@ async fn remove(
             return Err(AwsError::invalid(message));
         }
 
-        let expected = expected.map(|version| revision_of(call, &name, &group, version));
+        let expected = expected.map(|version| expected_revision(call, &name, &group, version));
         let deletion = GROUPS.change(call, &name, Verb::Delete, expected);
         deletion.await?;
     }

@@ -82,7 +82,7 @@ pub(crate) async fn set(
 }
 
 /// The policies of a group, with those that it inherits if `is_recursive`.
-pub(crate) fn of_group(
+pub(crate) fn attached_to_group(
     call: &Call,
     group: &str,
     is_recursive: bool,

@@ -55,7 +55,7 @@ struct Terms {
 
 /// `GetStatistics`. Returns only the count for a non-numeric field.
 async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let tally = tally(&call, &parse_body(&body)?).await?;
+    let tally = count_field_values(&call, &parse_body(&body)?).await?;
     ensure_complete(&tally)?;
     let count = tally.count - tally.without;
     let Some(values) = numbers(&tally).filter(|values| !values.is_empty()) else {
@@ -88,7 +88,7 @@ async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
 
 /// `GetCardinality`: how many different values there are.
 async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let tally = tally(&call, &parse_body(&body)?).await?;
+    let tally = count_field_values(&call, &parse_body(&body)?).await?;
     ensure_complete(&tally)?;
     Ok(read_only_response(
         json!({ "cardinality": tally.values.len() }),
@@ -98,7 +98,7 @@ async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
 /// `GetPercentiles`.
 async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let request: AggregationRequest = parse_body(&body)?;
-    let tally = tally(&call, &request).await?;
+    let tally = count_field_values(&call, &request).await?;
     ensure_complete(&tally)?;
     let values = numbers(&tally).ok_or_else(|| {
         let message = "percentiles need numbers, but this field also has other values";
@@ -138,7 +138,7 @@ async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
         return Err(AwsError::invalid(message));
     }
 
-    let tally = tally(&call, &request).await?;
+    let tally = count_field_values(&call, &request).await?;
     let ranked = tally.ranked().into_iter().take(limit);
     let ranked = ranked.map(|(value, count)| json!({ "keyValue": value, "count": count }));
     let buckets: Vec<_> = ranked.collect();
@@ -147,7 +147,7 @@ async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
     ))
 }
 
-async fn tally(call: &Call, request: &AggregationRequest) -> Result<Tally, AwsError> {
+async fn count_field_values(call: &Call, request: &AggregationRequest) -> Result<Tally, AwsError> {
     let scope = call.authorize(Verb::Read, Area::Devices)?;
     let catalog = &call.services.catalog;
     let filter = filter(
@@ -160,7 +160,7 @@ async fn tally(call: &Call, request: &AggregationRequest) -> Result<Tally, AwsEr
         .as_deref()
         .unwrap_or(FIELD_DEFAULT);
     catalog
-        .countable(field)
+        .parse_grouping_field(field)
         .map_err(|reason| AwsError::new(Exception::InvalidAggregation, reason))?;
 
     let response = call

@@ -121,7 +121,7 @@ async fn connectivity(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let request: ConnectivityDataRequest = parse_body(&body)?;
-    let record = find_thing(&call, &scope, &input::thing(&thing)?)
+    let record = find_thing(&call, &scope, &input::parse_thing_name(&thing)?)
         .await?
         .record;
     let session = record.session.as_ref();
@@ -135,11 +135,11 @@ async fn connectivity(
     Ok(read_only_response(json!({
         "thingName": thing,
         "connected": record.is_connected(),
-        "timestamp": record.connection_changed().map(Timestamp::seconds),
+        "timestamp": record.connection_changed_at().map(Timestamp::seconds),
         "disconnectReason": disconnect_reason(&record).unwrap_or(default_reason),
         "clientId": session.map(|_| &thing),
         "keepAliveDuration": session.map(|session| session.keep_alive),
-        "cleanSession": session.map(|session| session.clean),
+        "cleanSession": session.map(|session| session.clean_start),
         "sessionExpiry": session.map(|session| session.expiry),
         "sourceIp": socket.map(|session| &session.ip),
     })))
@@ -247,7 +247,7 @@ fn thing_document(device: &DeviceView) -> Value {
         "attributes": record.attributes.thing_attributes().collect::<BTreeMap<_, _>>(),
         "connectivity": {
             "connected": record.is_connected(),
-            "timestamp": record.connection_changed().map(Timestamp::millis),
+            "timestamp": record.connection_changed_at().map(Timestamp::millis),
             "disconnectReason": disconnect_reason(record),
         },
     })

@@ -19,7 +19,7 @@ use umbel_services::{catalog::Refused, certificates::policies};
 use super::{
     call::Call,
     catalog::POLICIES,
-    certificates::refused,
+    certificates::map_certificate_error,
     error::{AwsError, Exception},
     input::{Parameters, Segment},
     pagination::MarkerPaging,
@@ -104,7 +104,7 @@ async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError
         if matches!(reason, List(Refused::Rejected(ChangeError::InUse { .. }))) {
             return conflict(reason.to_string());
         }
-        refused(reason)
+        map_certificate_error(reason)
     })?;
     if let Some(holder) = holder {
         let holder = call.arn("cert", &holder.to_string());

@@ -40,9 +40,9 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
         PUT "/target-policies/{name}" => attach, InHandler, ("attachment", "create");
         POST "/target-policies/{name}" => detach, InHandler, ("attachment", "delete");
-        POST "/attached-policies/{target}" => of_target, InHandler, ("attached-policie", "create");
+        POST "/attached-policies/{target}" => list_attached_policies, InHandler, ("attached-policie", "create");
         POST "/policy-targets/{name}" => targets, InHandler, ("policy-target", "create");
-        GET "/principal-policies" => of_principal, InHandler;
+        GET "/principal-policies" => list_principal_policies, InHandler;
         PUT "/principal-policies/{name}" => attach_to_principal,
             InHandler, ("attachment", "create");
         DELETE "/principal-policies/{name}" => detach_from_principal,
@@ -89,21 +89,21 @@ async fn detach_from_principal(
 }
 
 /// `ListAttachedPolicies`.
-async fn of_target(
+async fn list_attached_policies(
     call: Call,
     Segment(target): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    attached(&call, &target, &parameters).await
+    attached_policies_response(&call, &target, &parameters).await
 }
 
 /// `ListPrincipalPolicies`.
-async fn of_principal(
+async fn list_principal_policies(
     call: Call,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    attached(&call, header(&headers, PRINCIPAL)?, &parameters).await
+    attached_policies_response(&call, header(&headers, PRINCIPAL)?, &parameters).await
 }
 
 /// `ListTargetsForPolicy`.
@@ -208,13 +208,13 @@ async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
         .map_err(refused)
 }
 
-async fn attached(
+async fn attached_policies_response(
     call: &Call,
     target: &str,
     parameters: &Parameters,
 ) -> Result<Response, AwsError> {
     let names = match groups::target(target) {
-        Some(group) => groups::of_group(call, group, parameters.flag("recursive")?)?,
+        Some(group) => groups::attached_to_group(call, group, parameters.flag("recursive")?)?,
         None => certificate(call, Verb::Read, target)
             .await?
             .attached_policies()
@@ -280,5 +280,5 @@ fn refused(error: Refused) -> AwsError {
     {
         return AwsError::new(Exception::LimitExceeded, error.to_string());
     }
-    certificates::refused(error)
+    certificates::map_certificate_error(error)
 }

@@ -31,7 +31,7 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
         POST "/policies/{name}/version" => create,
             Scoped(Catalog(Kind::Policy), Write), ("policy", "change");
         GET "/policies/{name}/version/{version}" => get, Scoped(Catalog(Kind::Policy), Read);
-        PATCH "/policies/{name}/version/{version}" => choose,
+        PATCH "/policies/{name}/version/{version}" => set_default_version,
             Scoped(Catalog(Kind::Policy), Write), ("policy", "change");
         DELETE "/policies/{name}/version/{version}" => delete,
             Scoped(Catalog(Kind::Policy), Delete), ("policy", "change");
@@ -104,7 +104,7 @@ async fn get(
 ) -> Result<Response, AwsError> {
     let (revision, versions) = find_policy(&call, &name)?;
     let version = versions.by_number.get(&number);
-    let version = version.ok_or_else(|| unknown(&name, number))?;
+    let version = version.ok_or_else(|| version_not_found(&name, number))?;
     Ok(json_response(json!({
         "policyArn": call.arn("policy", name.as_str()),
         "policyName": name.as_str(),
@@ -132,7 +132,7 @@ async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> 
 }
 
 /// `SetDefaultPolicyVersion`. It also applies to open connections.
-async fn choose(call: Call, path: PolicyVersionPath) -> Result<Response, AwsError> {
+async fn set_default_version(call: Call, path: PolicyVersionPath) -> Result<Response, AwsError> {
     revise_policy(&call, path, PolicyOperation::Choose).await
 }
 
@@ -151,7 +151,7 @@ async fn revise_policy(
     result.map_err(|error| {
         // Only the version number can be invalid.
         if matches!(error, Refused::Rejected(ChangeError::Invalid(_))) {
-            return unknown(&name, number);
+            return version_not_found(&name, number);
         }
         if matches!(error, Refused::Rejected(ChangeError::InUse { .. })) {
             let error = "Cannot delete the default version of a policy";
@@ -162,7 +162,7 @@ async fn revise_policy(
     Ok(json_response(json!({})))
 }
 
-fn unknown(name: &Name, number: u64) -> AwsError {
+fn version_not_found(name: &Name, number: u64) -> AwsError {
     let message = format!("Policy version not found (name={name}, version={number})");
     AwsError::not_found(message)
 }

@@ -43,7 +43,9 @@ async fn create(
     }
 
     let issuer = &call.services.issuer;
-    let claim = issuer.claim(scope, &name).map_err(map_signing_error)?;
+    let claim = issuer
+        .issue_claim_certificate(scope, &name)
+        .map_err(map_signing_error)?;
     Ok(json_response(json!({
         "certificateId": claim.id.to_string(),
         "certificatePem": claim.pem,

@@ -160,7 +160,7 @@ async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsErr
     let hook = hook.map(|hook| json!({ "payloadVersion": PAYLOAD_VERSION, "targetArn": hook }));
     let body = versions
         .get(versions.default_number())
-        .map_err(refused)?
+        .map_err(map_version_error)?
         .text();
 
     let details = json!({
@@ -193,7 +193,7 @@ async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
     let request: TemplateRequest = parse_body(&body)?;
     edit(&call, &name, |spec, versions| {
         if let Some(number) = request.default_version_id {
-            versions.set_default(number).map_err(refused)?;
+            versions.set_default(number).map_err(map_version_error)?;
         }
         request.apply_to(spec)
     })
@@ -285,7 +285,7 @@ fn text(spec: JsonObject) -> String {
     text
 }
 
-fn refused(error: VersionError) -> AwsError {
+fn map_version_error(error: VersionError) -> AwsError {
     let exception = match error {
         VersionError::Full => Exception::VersionsLimitExceeded,
         VersionError::Unknown(_) => Exception::ResourceNotFound,

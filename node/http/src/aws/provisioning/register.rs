@@ -25,7 +25,7 @@ use crate::{
     aws::{
         call::Call,
         catalog::GROUPS,
-        certificates::{find_certificate, refused},
+        certificates::{find_certificate, map_certificate_error},
         error::{AwsError, Exception},
         routes::{Route, routes},
         wire::{json_response, parse_body},
@@ -37,9 +37,9 @@ use crate::{
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
         POST "/things" => register, Scoped(Devices, Write), ("device", "create");
-        ANY "/thing-registration-tasks" => no_tasks,
+        ANY "/thing-registration-tasks" => reject_registration_tasks,
             Authenticated, AuditRule::ByMethod { kind: "thing-registration-task" };
-        ANY "/thing-registration-tasks/{*task}" => no_tasks,
+        ANY "/thing-registration-tasks/{*task}" => reject_registration_tasks,
             Authenticated, AuditRule::ByMethod { kind: "thing-registration-task" };
     }
 }
@@ -84,7 +84,7 @@ async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
 }
 
 /// Rejects `StartThingRegistrationTask` and related operations.
-async fn no_tasks() -> AwsError {
+async fn reject_registration_tasks() -> AwsError {
     AwsError::invalid(
         "registration tasks are not supported, because they need S3: call RegisterThing for \
          each thing, or run `umbel ca issue --from LIST` for all",
@@ -111,7 +111,7 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
             if certificates
                 .get(parsed.id)
                 .await
-                .map_err(refused)?
+                .map_err(map_certificate_error)?
                 .is_none()
             {
                 return Ok(Origin::Unrecorded(parsed));
@@ -156,7 +156,7 @@ impl From<RegistrationError> for AwsError {
             },
             RegistrationError::Rejected(error) => error.into(),
             RegistrationError::Signing(error) => map_signing_error(error),
-            RegistrationError::Record(error) => refused(error),
+            RegistrationError::Record(error) => map_certificate_error(error),
         }
     }
 }

@@ -15,7 +15,7 @@ use umbel_core::{
 };
 use umbel_services::json::merge_objects;
 
-use super::{TEMPLATES, edit, find_template, parse_template_name, read, refused};
+use super::{TEMPLATES, edit, find_template, map_version_error, parse_template_name, read};
 use crate::{
     aws::{
         call::Call,
@@ -83,9 +83,11 @@ async fn create(
 
     let now = call.services.clock.wall();
     let update = edit(&call, &name, |_, versions| {
-        let number = versions.add(&request.template_body, now).map_err(refused)?;
+        let number = versions
+            .add(&request.template_body, now)
+            .map_err(map_version_error)?;
         if is_default {
-            versions.set_default(number).map_err(refused)?;
+            versions.set_default(number).map_err(map_version_error)?;
         }
         Ok(number)
     });
@@ -103,7 +105,7 @@ async fn create(
 async fn describe(call: Call, version: TemplateVersionPath) -> Result<Response, AwsError> {
     let resource = find_template(&call, &version.template)?;
     let (_, versions) = read(&resource)?;
-    let version = versions.get(version.number).map_err(refused)?;
+    let version = versions.get(version.number).map_err(map_version_error)?;
     let details = json!({ "templateBody": version.text() });
     Ok(json_response(merge_objects(
         version_summary(&resource, &versions, version),
@@ -143,7 +145,7 @@ async fn list(
 /// `DeleteProvisioningTemplateVersion`.
 async fn delete(call: Call, version: TemplateVersionPath) -> Result<Response, AwsError> {
     let deletion = edit(&call, &version.template, |_, versions| {
-        versions.remove(version.number).map_err(refused)
+        versions.remove(version.number).map_err(map_version_error)
     });
     deletion.await?;
     Ok(json_response(json!({})))

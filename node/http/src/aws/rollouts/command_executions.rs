@@ -40,7 +40,7 @@ use crate::{
         catalog::{COMMANDS, parse_name, read},
         error::{AwsError, Exception},
         input::{self, Parameters, Segment},
-        names::name_of,
+        names::resolve_resource_name,
         pagination::MarkerPaging,
         routes::{Route, routes},
         wire::{json_response, one_of, parse_body, parse_time},
@@ -116,7 +116,7 @@ async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Res
     let (device, delivery) = target(call, Verb::Write, request.target_arn.as_deref()).await?;
     let (name, resource) = COMMANDS.require(
         call,
-        &name_of(COMMANDS.arn_type, None, request.command_arn.as_deref())?,
+        &resolve_resource_name(COMMANDS.arn_type, None, request.command_arn.as_deref())?,
     )?;
     if read(call, |catalog| catalog.is_deprecated(&name)) {
         return Err(AwsError::invalid(format!("Command {name} is deprecated.")));
@@ -132,13 +132,13 @@ async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Res
     }
 
     let rendered =
-        Template::from_resource(&resource)?.command(&name, &request.parameters, seconds)?;
+        Template::from_resource(&resource)?.render_command(&name, &request.parameters, seconds)?;
     let invocation = Invocation {
         command: rendered.map_or_else(|| stored(call, &name), Ok)?,
         delivery,
-        expires: Duration::from_secs(seconds),
+        start_timeout: Duration::from_secs(seconds),
         timeout: None,
-        by: call.principal.name.to_string(),
+        sender: call.principal.name.to_string(),
         annotations: if request.parameters.is_empty() {
             String::new()
         } else {
@@ -189,9 +189,9 @@ async fn get(
         .map(|code| json!({ "reasonCode": code, "reasonDescription": execution.reason }));
     let details = json!({
         "statusReason": reason,
-        "result": execution.result.as_deref().filter(|_| with_result).and_then(result),
+        "result": execution.result.as_deref().filter(|_| with_result).and_then(result_json),
         "parameters": serde_json::from_str::<Value>(&invocation.annotations).ok(),
-        "executionTimeoutSeconds": invocation.expires.as_secs(),
+        "executionTimeoutSeconds": invocation.start_timeout.as_secs(),
         "lastUpdatedAt": execution.updated_at.seconds(),
         "timeToLive": completed_at(&execution).map(|at| at.seconds() + COMMAND_RETENTION.as_secs()),
     });
@@ -202,7 +202,7 @@ async fn get(
 }
 
 /// Converts the type keys `s`, `b` and `bin` that devices send to uppercase.
-fn result(fields: &str) -> Option<Value> {
+fn result_json(fields: &str) -> Option<Value> {
     let fields: BTreeMap<String, BTreeMap<String, Value>> = serde_json::from_str(fields).ok()?;
     let entries = fields.into_iter().map(|(name, typed)| {
         let typed = typed
@@ -259,17 +259,21 @@ async fn list(
         Status::aws_command_status,
     )?;
     if let Some(arn) = &request.command_arn {
-        listing.command = Some(parse_name(&name_of(COMMANDS.arn_type, None, Some(arn))?)?);
+        listing.command = Some(parse_name(&resolve_resource_name(
+            COMMANDS.arn_type,
+            None,
+            Some(arn),
+        )?)?);
     }
 
-    let started = request.started_time_filter.predicate()?;
-    let completed = request.completed_time_filter.predicate()?;
+    let matches_start = request.started_time_filter.predicate()?;
+    let matches_completion = request.completed_time_filter.predicate()?;
     let predicate = |execution: &Execution| {
-        started(Some(execution.queued_at)) && completed(completed_at(execution))
+        matches_start(Some(execution.queued_at)) && matches_completion(completed_at(execution))
     };
     let (executions, next) = if request.target_arn.is_some() || request.sort_order.is_some() {
         let paging = MarkerPaging::by_age(parameters, request.sort_order.as_deref())?;
-        by_age(call, &paging, listing, predicate).await?
+        page_by_age(call, &paging, listing, predicate).await?
     } else {
         page(call, parameters, listing, predicate).await?
     };
@@ -284,7 +288,7 @@ async fn list(
 }
 
 /// Scans all executions and keeps one page, because they are stored by device and ID.
-async fn by_age(
+async fn page_by_age(
     call: &Call,
     paging: &MarkerPaging<String>,
     mut listing: Listing,
@@ -315,11 +319,14 @@ async fn target(
     arn: Option<&str>,
 ) -> Result<(ExecutionTarget, Delivery), AwsError> {
     let scope = call.authorize(verb, Area::Devices)?;
-    let (thing, delivery) = match (name_of("client", None, arn), name_of("thing", None, arn)) {
+    let (thing, delivery) = match (
+        resolve_resource_name("client", None, arn),
+        resolve_resource_name("thing", None, arn),
+    ) {
         (Ok(client), _) => {
             if let Some(fleet) = scope.fleet() {
                 let id = input::client(&client)?;
-                let target = ExecutionTarget::client(&call.services, fleet, id);
+                let target = ExecutionTarget::for_client(&call.services, fleet, id);
                 return Ok((target, Delivery::OnceToClient));
             }
             (client, Delivery::OnceToClient)
@@ -333,7 +340,7 @@ async fn target(
     };
 
     Ok((
-        authorize_thing(call, verb, &input::thing(&thing)?).await?,
+        authorize_thing(call, verb, &input::parse_thing_name(&thing)?).await?,
         delivery,
     ))
 }

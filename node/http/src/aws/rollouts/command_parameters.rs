@@ -134,9 +134,11 @@ impl Condition {
         };
 
         match self.comparison_operator {
-            Operator::Equals | Operator::InSet | Operator::InRange => self.operand.has(value),
+            Operator::Equals | Operator::InSet | Operator::InRange => {
+                self.operand.matches_value(value)
+            },
             Operator::NotEquals | Operator::NotInSet | Operator::NotInRange => {
-                self.operand.has(value).map(|is_match| !is_match)
+                self.operand.matches_value(value).map(|is_match| !is_match)
             },
             Operator::LessThan => compare_to_operand().map(Ordering::is_lt),
             Operator::LessThanEquals => compare_to_operand().map(Ordering::is_le),
@@ -147,7 +149,7 @@ impl Condition {
 }
 
 impl Operand {
-    fn has(&self, value: &Value) -> Option<bool> {
+    fn matches_value(&self, value: &Value) -> Option<bool> {
         Some(match self {
             Self::String(text) => value.as_str()? == text,
             Self::Strings(texts) => texts.contains(&value.as_str()?.to_owned()),

@@ -59,7 +59,7 @@ impl Template {
         self.text.is_some()
     }
 
-    pub(super) fn has(&self, parameter: &str) -> bool {
+    pub(super) fn has_parameter(&self, parameter: &str) -> bool {
         self.parameters
             .iter()
             .any(|declared| declared.name == parameter)
@@ -82,13 +82,13 @@ impl Template {
 
     /// Renders the command for these parameters and this timeout. Returns `None` for a fixed
     /// payload.
-    pub(super) fn command(
+    pub(super) fn render_command(
         &self,
         name: &Name,
         arguments: &BTreeMap<String, TypedValue>,
-        seconds: u64,
+        timeout_seconds: u64,
     ) -> Result<Option<Command>, AwsError> {
-        if let Some(unknown) = arguments.keys().find(|name| !self.has(name)) {
+        if let Some(unknown) = arguments.keys().find(|name| !self.has_parameter(name)) {
             return Err(AwsError::invalid(format!(
                 "the command has no parameter {unknown}"
             )));
@@ -101,7 +101,7 @@ impl Template {
             Some(_) | None => (Format::Json, "application/json"),
         };
 
-        let rendered = self.render(seconds, |parameter| {
+        let rendered = self.render(timeout_seconds, |parameter| {
             parameter.resolve(arguments.get(&parameter.name))
         });
         Ok(rendered
@@ -116,7 +116,7 @@ impl Template {
 
     fn render(
         &self,
-        seconds: u64,
+        timeout_seconds: u64,
         resolve: impl Fn(&Parameter) -> Result<Value, String>,
     ) -> Result<Option<Value>, String> {
         let Some(text) = &self.text else {
@@ -129,7 +129,8 @@ impl Template {
         let mut document = json::parse(text.as_bytes(), &limits)
             .map_err(|error| format!("payloadTemplate: {error}"))?;
 
-        let mut values = BTreeMap::from([("executionTimeoutSec".to_owned(), seconds.into())]);
+        let mut values =
+            BTreeMap::from([("executionTimeoutSec".to_owned(), timeout_seconds.into())]);
         for parameter in &self.parameters {
             values.insert(format!("parameter:{}", parameter.name), resolve(parameter)?);
         }
@@ -151,7 +152,7 @@ struct Filler {
 impl Filler {
     fn fill(&mut self, value: &mut Value) -> Result<(), String> {
         match value {
-            Value::String(text) => *value = self.text(text)?,
+            Value::String(text) => *value = self.fill_text(text)?,
             Value::Array(items) => items.iter_mut().try_for_each(|item| self.fill(item))?,
             Value::Object(fields) => fields.values_mut().try_for_each(|field| self.fill(field))?,
             Value::Null | Value::Bool(_) | Value::Number(_) => {},
@@ -159,7 +160,7 @@ impl Filler {
         Ok(())
     }
 
-    fn text(&mut self, text: &str) -> Result<Value, String> {
+    fn fill_text(&mut self, text: &str) -> Result<Value, String> {
         let mut parts = text.split(OPENING);
         let mut output = parts.next().unwrap_or_default().to_owned();
         for fragment in parts {

@@ -146,7 +146,7 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
     let mut commands = COMMANDS.all(&call);
     if let Some(wanted) = parameters.get("commandParameterName") {
         commands.retain(|(_, resource)| {
-            Template::from_resource(resource).is_ok_and(|template| template.has(wanted))
+            Template::from_resource(resource).is_ok_and(|template| template.has_parameter(wanted))
         });
     }
 
@@ -173,7 +173,7 @@ pub(super) fn stored(call: &Call, name: &Name) -> Result<Command, AwsError> {
             .get(COMMANDS.kind, name)
             .map(|_| catalog.command(name, None))
     });
-    command.ok_or_else(|| COMMANDS.unknown(name.as_str()))
+    command.ok_or_else(|| COMMANDS.not_found_error(name.as_str()))
 }
 
 fn summary(call: &Call, name: &Name, resource: &Resource) -> Value {

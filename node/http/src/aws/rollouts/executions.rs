@@ -24,8 +24,8 @@ pub(super) async fn authorize_thing(
     thing: &DeviceId,
 ) -> Result<ExecutionTarget, AwsError> {
     let scope = call.authorize(verb, Area::Devices)?;
-    let target = ExecutionTarget::thing(&call.services, &scope, thing).await?;
-    target.ok_or_else(|| things::unknown(thing))
+    let target = ExecutionTarget::for_thing(&call.services, &scope, thing).await?;
+    target.ok_or_else(|| things::thing_not_found(thing))
 }
 
 /// Sends a request and returns the resulting execution.
@@ -47,7 +47,7 @@ pub(super) fn unknown() -> AwsError {
 
 /// On AWS, an execution does not exist until it is released.
 const fn is_released(execution: &Execution) -> bool {
-    execution.number > 0
+    execution.attempt > 0
 }
 
 /// Builds a listing within the caller's scope, optionally filtered by `status`. `status_name` maps
@@ -70,10 +70,10 @@ pub(super) fn listing(
     // Checked early, so that 403 takes precedence over invalid filters.
     call.authorize(Verb::Read, Area::Devices)?;
     Ok(Listing {
-        of: scope,
+        scope,
         statuses,
         command: None,
-        among: None,
+        device_query: None,
         after: None,
         limit: usize::MAX,
     })

@@ -32,11 +32,11 @@ use crate::aws::{
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
-        GET "/jobs/{name}/things" => of_job, Scoped(Catalog(Kind::Rollout), Read);
-        GET JOBS_PATH => of_either_plane, InHandler;
-        GET JOB_PATH => of_either_plane, InHandler;
-        PUT JOB_PATH => of_either_plane, InHandler, ("execution", "start");
-        POST JOB_PATH => of_either_plane, InHandler, ("execution", "change");
+        GET "/jobs/{name}/things" => list_for_job, Scoped(Catalog(Kind::Rollout), Read);
+        GET JOBS_PATH => handle_jobs_request, InHandler;
+        GET JOB_PATH => handle_jobs_request, InHandler;
+        PUT JOB_PATH => handle_jobs_request, InHandler, ("execution", "start");
+        POST JOB_PATH => handle_jobs_request, InHandler, ("execution", "change");
         PUT "/things/{id}/jobs/{name}/cancel" => cancel,
             Scoped(Catalog(Kind::Rollout), Write), ("execution", "cancel");
         DELETE "/things/{id}/jobs/{name}/executionNumber/{number}" => delete,
@@ -45,7 +45,7 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 }
 
 /// `ListJobExecutionsForThing`, `DescribeJobExecution`, and the calls of `iot-jobs-data` that a token signs.
-async fn of_either_plane(call: Call, request: JobsDataRequest) -> Result<Response, AwsError> {
+async fn handle_jobs_request(call: Call, request: JobsDataRequest) -> Result<Response, AwsError> {
     let verb = if request.method == Method::GET {
         Read
     } else {
@@ -86,12 +86,12 @@ async fn of_either_plane(call: Call, request: JobsDataRequest) -> Result<Respons
         "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.services.clock.wall()).as_secs()),
     });
     Ok(json_response(
-        json!({ "execution": merge_objects(merge_objects(names(&call, &execution), summary(&execution)), extra_fields) }),
+        json!({ "execution": merge_objects(merge_objects(identity_fields(&call, &execution), summary(&execution)), extra_fields) }),
     ))
 }
 
 /// `ListJobExecutionsForJob`.
-async fn of_job(
+async fn list_for_job(
     call: Call,
     Segment(id): Segment,
     parameters: Parameters,
@@ -114,7 +114,7 @@ async fn cancel(
         status_details: Option<Value>,
     }
 
-    let device = authorize_thing(&call, Write, &input::thing(&thing)?).await?;
+    let device = authorize_thing(&call, Write, &input::parse_thing_name(&thing)?).await?;
     let options: CancelJobExecutionRequest = parse_body(&body)?;
 
     let request = Request::Cancel {
@@ -133,7 +133,7 @@ async fn delete(
     Segments((thing, job, number)): Segments<(String, String, String)>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let device = authorize_thing(&call, Write, &input::thing(&thing)?).await?;
+    let device = authorize_thing(&call, Write, &input::parse_thing_name(&thing)?).await?;
     let request = Request::Delete {
         source: find_execution(&call, &device, &job, Some(&number))
             .await?
@@ -153,7 +153,7 @@ async fn find_execution(
 ) -> Result<Execution, AwsError> {
     let source = Source::Rollout(Job::find(call, job)?.rollout.id());
     let execution = request_execution(device, Request::Get(source)).await?;
-    let number_matches = number.is_none_or(|number| number.parse() == Ok(execution.number));
+    let number_matches = number.is_none_or(|number| number.parse() == Ok(execution.attempt));
     number_matches.then_some(execution).ok_or_else(unknown)
 }
 
@@ -173,7 +173,7 @@ async fn list(
 
     let summaries = |execution| {
         merge_objects(
-            names(call, execution),
+            identity_fields(call, execution),
             json!({ "jobExecutionSummary": summary(execution) }),
         )
     };
@@ -183,7 +183,7 @@ async fn list(
     ))
 }
 
-fn names(call: &Call, execution: &Execution) -> Value {
+fn identity_fields(call: &Call, execution: &Execution) -> Value {
     json!({ "jobId": execution.name, "thingArn": call.arn("thing", execution.key.device.as_str()) })
 }
 
@@ -194,7 +194,7 @@ fn summary(execution: &Execution) -> Value {
         "queuedAt": execution.queued_at.seconds(),
         "startedAt": execution.started_at.map(Timestamp::seconds),
         "lastUpdatedAt": execution.updated_at.seconds(),
-        "executionNumber": execution.number,
+        "executionNumber": execution.attempt,
         "retryAttempt": after_failures + after_timeouts,
     })
 }

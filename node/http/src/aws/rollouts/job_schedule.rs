@@ -103,12 +103,12 @@ impl Window {
     fn spec(&self) -> Option<Value> {
         let fields = self.start_time.strip_prefix("cron(")?.strip_suffix(')')?;
         let fields: Vec<_> = fields.split_whitespace().collect();
-        let [minute, hour, "*" | "?", "*", of_week, "*"] = *fields.as_slice() else {
+        let [minute, hour, "*" | "?", "*", day_of_week, "*"] = *fields.as_slice() else {
             return None;
         };
         let (hour, minute): (u8, u8) = (hour.parse().ok()?, minute.parse().ok()?);
         Some(json!({
-            "days": days(of_week)?,
+            "days": days(day_of_week)?,
             "start": format!("{hour:02}:{minute:02}"),
             "duration": format!("{}m", self.duration_in_minutes),
         }))

@@ -28,7 +28,7 @@ use crate::aws::{
     catalog::{GROUPS, JOBS, parse_name, read, spec, value},
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
-    names::name_of,
+    names::resolve_resource_name,
     pagination::MarkerPaging,
     routes::{Route, routes},
     tags::{Tag, entries},
@@ -120,10 +120,10 @@ impl Targets {
         }
 
         for arn in arns {
-            if let Ok(group) = name_of(GROUPS.arn_type, None, Some(arn)) {
+            if let Ok(group) = resolve_resource_name(GROUPS.arn_type, None, Some(arn)) {
                 self.groups.insert(GROUPS.require(call, &group)?.0);
-            } else if let Ok(thing) = name_of("thing", None, Some(arn)) {
-                authorize_thing(call, Write, &input::thing(&thing)?).await?;
+            } else if let Ok(thing) = resolve_resource_name("thing", None, Some(arn)) {
+                authorize_thing(call, Write, &input::parse_thing_name(&thing)?).await?;
                 self.things.insert(thing);
             } else {
                 return Err(AwsError::invalid(format!(
@@ -159,7 +159,7 @@ pub(super) struct Job {
 
 impl Job {
     fn from_resource(call: &Call, name: &Name, resource: &Resource) -> Option<Self> {
-        let rollout = read(call, |catalog| catalog.rollout_of(name, resource))?;
+        let rollout = read(call, |catalog| catalog.parse_rollout(name, resource))?;
         Self::new(rollout, resource)
     }
 
@@ -174,20 +174,20 @@ impl Job {
 
     pub(super) fn find(call: &Call, id: &str) -> Result<Self, AwsError> {
         let (name, resource) = JOBS.require(call, id)?;
-        Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))
+        Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.not_found_error(id))
     }
 
     /// The job as a caller with read permission sees it.
     pub(super) async fn find_visible(call: &Call, id: &str) -> Result<Self, AwsError> {
         let scope = call.authorize(Read, Area::Catalog(JOBS.kind))?;
         let name = parse_name(id)?;
-        let found = Box::pin(queries::find(&call.services, &scope, &name)).await?;
-        found
+        let entry = Box::pin(queries::find(&call.services, &scope, &name)).await?;
+        entry
             .and_then(|(rollout, resource)| Self::new(rollout, &resource))
-            .ok_or_else(|| JOBS.unknown(id))
+            .ok_or_else(|| JOBS.not_found_error(id))
     }
 
-    fn text(&self, pointer: &str) -> Option<&str> {
+    fn spec_text(&self, pointer: &str) -> Option<&str> {
         self.spec.pointer(pointer)?.as_str()
     }
 
@@ -228,7 +228,10 @@ impl Job {
             "lastUpdatedAt": self.changed_at.seconds(),
             "completedAt": status.ended_at.map(Timestamp::seconds),
         });
-        merge_objects(heading(call, name, self.text("/description")), details)
+        merge_objects(
+            job_identity_fields(call, name, self.spec_text("/description")),
+            details,
+        )
     }
 
     fn check_open(&self) -> Result<(), AwsError> {
@@ -246,15 +249,15 @@ impl Job {
     ) -> Result<Response, AwsError> {
         let name = &self.rollout.name;
         JOBS.change(call, name, verb, expected).await?;
-        Ok(json_response(heading(
+        Ok(json_response(job_identity_fields(
             call,
             name,
-            self.text("/description"),
+            self.spec_text("/description"),
         )))
     }
 }
 
-fn heading(call: &Call, name: &Name, description: Option<&str>) -> Value {
+fn job_identity_fields(call: &Call, name: &Name, description: Option<&str>) -> Value {
     json!({ "jobArn": JOBS.arn(call, name), "jobId": name, "description": description })
 }
 
@@ -284,7 +287,7 @@ async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
 
     JOBS.change(&call, &name, Verb::Create(job_spec), None)
         .await?;
-    Ok(json_response(heading(
+    Ok(json_response(job_identity_fields(
         &call,
         &name,
         request.description.as_deref(),
@@ -304,7 +307,7 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
     let cause = status.cancel.and_then(|_| status.cause());
     let details = json!({
         "targets": job.targets().arns(&call),
-        "namespaceId": job.text("/action/job/namespace"),
+        "namespaceId": job.spec_text("/action/job/namespace"),
         "forceCanceled": status.cancel.map(|cancel| cancel == Cancel::All),
         "reasonCode": cause.map(|cause| &cause.code),
         "comment": cause.map(|cause| &cause.reason),
@@ -323,7 +326,7 @@ async fn document(call: Call, Segment(id): Segment) -> Result<Response, AwsError
     let job = Job::find_visible(&call, &id).await?;
     let action_document = job.rollout.definition.action.document();
     Ok(json_response(
-        json!({ "document": job.text("/action/job/document").or(action_document) }),
+        json!({ "document": job.spec_text("/action/job/document").or(action_document) }),
     ))
 }
 
@@ -389,7 +392,7 @@ async fn cancel(
         Cancel::Queued
     };
     let control = RolloutControl {
-        order: RolloutOperation::Abort(cancel),
+        operation: RolloutOperation::Abort(cancel),
         reason: request.comment,
         code: request.reason_code,
     };
@@ -442,7 +445,7 @@ async fn list(
         let job = Job::from_resource(&call, &name, &resource)?;
         let is_match = status.is_none_or(|status| status == job.status())
             && selection.is_none_or(|selection| selection == job.selection())
-            && parameters.get("namespaceId") == job.text("/action/job/namespace")
+            && parameters.get("namespaceId") == job.spec_text("/action/job/namespace")
             && group.as_ref().is_none_or(|id| targets_group(&job, id));
         is_match.then(|| {
             (

@@ -50,7 +50,7 @@ impl<S: Send + Sync> FromRequest<S> for JobsDataRequest {
         let (method, Segments(JobPathParams { id, name }), parameters, body) =
             <(Method, Segments<JobPathParams>, Parameters, Bytes)>::from_request(request, state)
                 .await?;
-        let thing = input::thing(&id).map_err(IntoResponse::into_response)?;
+        let thing = input::parse_thing_name(&id).map_err(IntoResponse::into_response)?;
         Ok(Self {
             thing,
             job: name,
@@ -104,7 +104,7 @@ impl JobsDataRequest {
 }
 
 /// Handles all four operations for a caller with a client certificate.
-pub(crate) async fn by_policy(
+pub(crate) async fn handle_policy_request(
     DataCaller(plane): DataCaller,
     request: JobsDataRequest,
 ) -> Result<Response, AwsError> {

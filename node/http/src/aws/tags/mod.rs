@@ -79,7 +79,7 @@ impl TagTarget {
         };
 
         if arn_type == "thing" {
-            return input::thing(name).map(Self::Thing);
+            return input::parse_thing_name(name).map(Self::Thing);
         }
         let mut stored_types = [POLICIES, TEMPLATES, RULES, AUTHORITIES].into_iter();
         if let Some(resource_type) =
@@ -105,13 +105,13 @@ fn stored_name(
     text: &str,
 ) -> Result<ids::Name, AwsError> {
     if resource_type.kind == AUTHORITIES.kind {
-        return cas::name_of(call, text);
+        return cas::find_ca_name(call, text);
     }
     resource_type.require(call, text).map(|(name, _)| name)
 }
 
 /// Returns `true` if the kind stores its tags in `annotations`, with the other AWS-specific fields.
-fn is_annotated(resource_type: AwsResourceType) -> bool {
+fn has_tags_in_annotations(resource_type: AwsResourceType) -> bool {
     [JOBS.kind, COMMANDS.kind].contains(&resource_type.kind)
 }
 
@@ -153,7 +153,7 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
             resource_type.authorize(call, Verb::Write)?;
             let (name, before) = resource_type.require(call, &name)?;
 
-            let patch = if is_annotated(resource_type) {
+            let patch = if has_tags_in_annotations(resource_type) {
                 json!({ "annotations": patch })
             } else {
                 patch
@@ -192,7 +192,7 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
             let scope = call.authorize(Verb::Read, Area::Catalog(resource_type.kind))?;
             let (_, resource) = resource_type.require_visible(&call, &scope, &name).await?;
 
-            let pointer = if is_annotated(resource_type) {
+            let pointer = if has_tags_in_annotations(resource_type) {
                 "/annotations/tags"
             } else {
                 "/tags"

@@ -20,7 +20,7 @@ fn key(resource_type: AwsResourceType, name: &Name) -> String {
     format!("aws-tags/{}/{name}", resource_type.arn_type)
 }
 
-fn parsed(stored: Option<&str>) -> Tags {
+fn parse_stored_tags(stored: Option<&str>) -> Tags {
     let tags = stored.and_then(|text| serde_json::from_str(text).ok());
     tags.unwrap_or_default()
 }
@@ -56,7 +56,7 @@ pub(crate) async fn get(
         .kv()?
         .get(&key(resource_type, name))
         .await?;
-    Ok(parsed(stored.as_deref()))
+    Ok(parse_stored_tags(stored.as_deref()))
 }
 
 /// Sets the tags of a new resource, or removes those of a deleted one.
@@ -97,7 +97,7 @@ async fn update(
     let mut stored = store.get(&key).await?;
 
     for _ in 0..ATTEMPTS {
-        let before = parsed(stored.as_deref());
+        let before = parse_stored_tags(stored.as_deref());
         let mut tags = before.clone();
         edit(&mut tags);
         if tags == before {
@@ -111,7 +111,9 @@ async fn update(
             KvStore::FOREVER
         };
         let text = Value::Object(tags).to_string();
-        stored = store.swap(&key, stored, text.clone(), expires_at).await?;
+        stored = store
+            .compare_and_swap(&key, stored, text.clone(), expires_at)
+            .await?;
         if stored == Some(text) {
             return Ok(());
         }

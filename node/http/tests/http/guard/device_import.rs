@@ -282,7 +282,7 @@ impl ImportCaller for InterruptingCaller {
             let mut stored = Box::pin(values.get(key)).await.expect("a read");
             while let Some(list) = stored.filter(|list| list.contains("running")) {
                 let next = list.replace("running", "interrupted");
-                stored = Box::pin(values.swap(key, Some(list), next, until))
+                stored = Box::pin(values.compare_and_swap(key, Some(list), next, until))
                     .await
                     .expect("a write");
             }

@@ -43,7 +43,7 @@ async fn a_denied_test_omits_the_placeholder_name() {
         name: Name::parse("unsaved-0").unwrap(),
         verb: Verb::Replace(r#"{"type":"webhook","url":"https://localhost"}"#.to_owned()),
         conditions: Conditions::default(),
-        by: "test".to_owned(),
+        caller: "test".to_owned(),
     };
     let result = Grantor::new(&api.node.services, &hq_operator()).check(Grant::Test(&change));
     let error = result.unwrap_err().to_string();

@@ -82,7 +82,7 @@ impl TestNode {
             packet_id: NonZeroU16::MIN,
             subscription_id: None,
             filters: filters.collect(),
-            user: Vec::new(),
+            user_properties: Vec::new(),
         };
         let (mut session, mut out) = (self.session(id, id).await, outgoing());
         session
@@ -125,7 +125,7 @@ impl TestNode {
         };
         let peer = Peer {
             address: ([192, 0, 2, 7], 4711).into(),
-            target: Some(([198, 51, 100, 1], 8883).into()),
+            server_address: Some(([198, 51, 100, 1], 8883).into()),
             listener: ListenerId::new("mqtts"),
             transport: Transport::Tls,
             certificates: None,
@@ -200,6 +200,6 @@ fn connect_packet(id: &str) -> Connect {
         request_problem_information: true,
         authentication_method: None,
         authentication_data: None,
-        user: Vec::new(),
+        user_properties: Vec::new(),
     }
 }

@@ -77,7 +77,7 @@ async fn start(policy: Policy) -> TestNode {
     let ca = CertificateAuthority::create(folder.path(), "test", NOW).expect("a CA");
     let (access, passwords) = identity(policy, folder.path(), &clock);
     access.set_revocation_list(Arc::clone(&revocations) as _);
-    let follower = revocations::follow(
+    let follower = revocations::spawn_enforcer(
         &access,
         &revocations,
         &Freshness::standalone(),

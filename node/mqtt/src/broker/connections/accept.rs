@@ -140,7 +140,7 @@ impl Connections {
         if outcome != Outcome::QuotaExceeded {
             return Settled::new(outcome);
         }
-        Settled::or_retry(outcome, move |context| {
+        Settled::with_retry(outcome, move |context| {
             let Some((device, request)) = shadow_request(context.message) else {
                 return Pending::Ready(outcome);
             };
@@ -231,7 +231,7 @@ impl Connections {
                 let persisted = connections.persist_inbound_id(&mailbox, epoch, id).await;
                 if !persisted.is_done() {
                     // Every retry records the identifier, so the effect has nothing left to do.
-                    settled = Settled::or_retry(persisted, |_| Pending::Ready(Outcome::Done));
+                    settled = Settled::with_retry(persisted, |_| Pending::Ready(Outcome::Done));
                 }
             }
 

@@ -36,7 +36,7 @@ impl Connections {
         }
 
         if !identity.policy.may_connect(&identity.client) {
-            metrics::refused("connect");
+            metrics::count_denied("connect");
             let detail = "the policy does not allow this client id";
             return Err((ReasonCode::NotAuthorized, "", detail));
         }
@@ -56,7 +56,7 @@ impl Connections {
                         .takeover_limiter
                         .admit(&identity.client, self.common.clock.tick()) =>
             {
-                metrics::refused("take_over");
+                metrics::count_denied("take_over");
                 let detail = "connections with this client id replace each other too often";
                 Err((ReasonCode::ConnectionRateExceeded, "", detail))
             },
@@ -87,7 +87,7 @@ impl Connections {
         let is_retain_valid = !will.retain || allows_retained(&will.topic);
         let is_allowed = is_retain_valid && identity.policy.may_publish(&will.topic, will.retain);
         if !is_bridge && !is_allowed {
-            metrics::refused("will");
+            metrics::count_denied("will");
             let detail = "the client may not publish to the will's topic";
             return Err((ReasonCode::NotAuthorized, detail));
         }

@@ -49,7 +49,7 @@ pub(crate) struct Backpressure {
 
 #[derive(Default)]
 struct Review {
-    last: Option<Instant>,
+    reviewed_at: Option<Instant>,
     needed_at: Option<Instant>,
     ownerless_since: Option<Instant>,
 }
@@ -119,10 +119,13 @@ impl Backpressure {
     fn review(&self) -> bool {
         let now = Instant::now();
         let mut review = self.review.lock();
-        if review.last.is_some_and(|last| now - last < REVIEW_INTERVAL) {
+        if review
+            .reviewed_at
+            .is_some_and(|last| now - last < REVIEW_INTERVAL)
+        {
             return self.is_active.load(Ordering::Relaxed);
         }
-        review.last = Some(now);
+        review.reviewed_at = Some(now);
 
         let has_waiters = self.window.has_waiters();
         if has_waiters || self.retrying.load(Ordering::Relaxed) >= RETRYING_MIN {

@@ -102,7 +102,7 @@ impl Connections {
 
     /// See [`Broker::deny`](crate::broker::Broker::deny).
     pub(crate) fn deny(self: &Arc<Self>, denied: &Denied, peer: &Peer) {
-        metrics::refused("connect");
+        metrics::count_denied("connect");
         self.announce_refusal(&denied.client, denied.kind, &denied.principal, peer);
     }
 
@@ -148,10 +148,10 @@ impl Connections {
             Ok(opened) => opened,
             // Otherwise the session may exist, and a CONNACK that denies it makes the client discard its state.
             Err(FleetError::Superseded) if connect.clean_start => Opened::SUPERSEDED,
-            Err(error) => return Err(reason_of(error)),
+            Err(error) => return Err(connack_reason(error)),
         };
 
-        let connection = self.describe(&connect, &identity, &peer, &settings);
+        let connection = self.connection_info(&connect, &identity, &peer, &settings);
         let window = connection.window;
         let link = (settings.expiry > 0 || opened.session_present).then(|| {
             Box::new(ProxyLink::new(
@@ -165,7 +165,7 @@ impl Connections {
 
         let connack = self.build_connack(&connect, &identity, &settings, opened.session_present);
         let session = Session::new(SessionParts {
-            broker: Arc::clone(&self),
+            connections: Arc::clone(&self),
             mailbox: Arc::clone(&mailbox),
             epoch: opened.epoch,
             policy: identity.policy,
@@ -202,7 +202,7 @@ impl Connections {
         Ok((session, connack))
     }
 
-    fn describe(
+    fn connection_info(
         &self,
         connect: &Connect,
         identity: &Identity,
@@ -217,13 +217,13 @@ impl Connections {
             expiry_seconds: settings.expiry,
             keep_alive_seconds: settings.keep_alive,
             address: peer.address,
-            target: peer.target,
+            server_address: peer.server_address,
             listener: peer.listener.clone(),
             principal: Arc::from(identity.principal.as_str()),
             device: identity.device.clone(),
             is_attached: identity.is_attached,
             _index_entry: self.index.insert(identity),
-            since: self.common.now(),
+            connected_at: self.common.now(),
             window: connect.receive_maximum.get().min(inflight_max),
         }
     }
@@ -315,7 +315,7 @@ impl Connections {
 
     /// Builds an ended mailbox for a connection that was taken over before its CONNACK. The session
     /// closes on its first poll.
-    fn superseded(&self, client: &ClientId, epoch: SessionEpoch) -> Mailbox {
+    fn superseded_mailbox(&self, client: &ClientId, epoch: SessionEpoch) -> Mailbox {
         let summary = self.common.summaries.of(self.common.shard_of(client));
         let mailbox = Mailbox::connected(client.clone(), summary, Role::Clean, epoch);
         mailbox.end(Some(SessionEpoch(epoch.0 + 1)));
@@ -334,7 +334,7 @@ impl Connections {
         let client = &identity.client;
         let epoch = opened.epoch;
         if epoch == Opened::SUPERSEDED.epoch {
-            return Arc::new(self.superseded(client, epoch));
+            return Arc::new(self.superseded_mailbox(client, epoch));
         }
         if !opened.session_present {
             // The fleet's notification that the old session ended may arrive late, so end it now.
@@ -346,7 +346,7 @@ impl Connections {
         if let Some(existing) = mailboxes.get(client) {
             let mut state = existing.lock();
             if existing.epoch() > epoch {
-                return Arc::new(self.superseded(client, epoch));
+                return Arc::new(self.superseded_mailbox(client, epoch));
             }
             if state.connection.is_some() {
                 metrics::taken_over();
@@ -467,7 +467,7 @@ impl Connections {
     }
 
     /// Notifies the fleet that a connection was drained and its client will reconnect.
-    pub(crate) fn fleet_moved(
+    pub(crate) fn report_move_to_fleet(
         &self,
         client: ClientId,
         epoch: SessionEpoch,
@@ -479,7 +479,7 @@ impl Connections {
     }
 
     /// Ends the session of this or an older epoch.
-    pub(crate) fn end(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
+    pub(crate) fn end_client_session(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
         self.sessions.end_durable(client, epoch);
         let mut mailboxes = self.connected.lock(client);
         if mailboxes
@@ -510,7 +510,7 @@ fn build_rejection(reason: ReasonCode) -> ConnAck {
     connack
 }
 
-const fn reason_of(error: FleetError) -> ReasonCode {
+const fn connack_reason(error: FleetError) -> ReasonCode {
     match error {
         FleetError::NotListed => ReasonCode::NotAuthorized,
         FleetError::SessionLimit => ReasonCode::QuotaExceeded,

@@ -18,7 +18,7 @@ use crate::{
 impl Connections {
     /// See [`Broker::send_direct`](crate::broker::Broker::send_direct).
     pub(crate) fn send_direct(&self, client: &ClientId, message: Message) -> bool {
-        self.send_with(client, message, Vec::new())
+        self.send_with_subscription_ids(client, message, Vec::new())
     }
 
     /// Sends a device the current deltas that match its new subscriptions. Other subscribers of these topics get nothing. QoS 0 is
@@ -80,7 +80,7 @@ impl Connections {
                 let ids = matching.filter_map(|(_, id)| *id).collect();
                 let now = connections.common.now();
                 let message = Message::from_cluster(topic.clone(), payload, Qos::AtMostOnce, now);
-                if !connections.send_with(&client, message, ids)
+                if !connections.send_with_subscription_ids(&client, message, ids)
                     && connections.connected.get(&client).is_some()
                 {
                     connections.common.record_queue_overflow(&client, &topic, 1);
@@ -110,12 +110,12 @@ impl Connections {
         }
         drop(state);
 
-        if is_subscribed && !self.send_with(client, message, ids) {
+        if is_subscribed && !self.send_with_subscription_ids(client, message, ids) {
             self.common.record_queue_overflow(client, "", 1);
         }
     }
 
-    fn send_with(
+    fn send_with_subscription_ids(
         &self,
         client: &ClientId,
         message: Message,

@@ -63,11 +63,15 @@ impl Connections {
             consume_budget().await;
             let state = mailbox.lock();
             if let Some(connection) = &state.connection {
-                oldest.push((connection.since, Arc::clone(&mailbox), mailbox.epoch()));
+                oldest.push((
+                    connection.connected_at,
+                    Arc::clone(&mailbox),
+                    mailbox.epoch(),
+                ));
             }
         }
         if count < oldest.len() {
-            oldest.select_nth_unstable_by_key(count, |(since, ..)| *since);
+            oldest.select_nth_unstable_by_key(count, |(connected_at, ..)| *connected_at);
             oldest.truncate(count);
         }
 
@@ -91,7 +95,7 @@ impl Connections {
     /// See [`Broker::disconnect_shard`](crate::broker::Broker::disconnect_shard).
     pub(crate) async fn disconnect_shard(&self, shard: ShardId) -> usize {
         let mut count = 0;
-        for mailbox in self.connected.of_shard(shard) {
+        for mailbox in self.connected.scan_shard(shard) {
             consume_budget().await;
             count += usize::from(mailbox.evict(mailbox.epoch(), Eviction::Moved));
         }

@@ -61,7 +61,12 @@ impl Connections {
         let pending = pending.map_outcome(move |outcome| {
             if outcome.is_done() {
                 let granted = granted.get().map(Vec::as_slice);
-                connections.announce(&mailbox, &filters, granted, LifecycleEvent::Subscribed);
+                connections.publish_subscription_event(
+                    &mailbox,
+                    &filters,
+                    granted,
+                    LifecycleEvent::Subscribed,
+                );
                 connections.on_command_subscription(mailbox.client(), &filters);
                 let entries = filters.into_iter().zip(ids).enumerate();
                 let is_granted =
@@ -112,7 +117,12 @@ impl Connections {
         let pending = pending.map_outcome(move |outcome| {
             if outcome.is_done() {
                 let existed = existed.get().map(Vec::as_slice);
-                connections.announce(&mailbox, &filters, existed, LifecycleEvent::Unsubscribed);
+                connections.publish_subscription_event(
+                    &mailbox,
+                    &filters,
+                    existed,
+                    LifecycleEvent::Unsubscribed,
+                );
             }
             outcome
         });
@@ -120,7 +130,7 @@ impl Connections {
     }
 
     /// Publishes a subscription lifecycle event, if it has subscribers.
-    fn announce(
+    fn publish_subscription_event(
         self: &Arc<Self>,
         mailbox: &Mailbox,
         filters: &[Filter],

@@ -31,7 +31,7 @@ struct ObservedCluster {
 
 impl Connections {
     /// Starts following the cluster. Later calls are ignored.
-    pub(crate) fn follow(self: &Arc<Self>) {
+    pub(crate) fn start_topology_watch(self: &Arc<Self>) {
         if !self.sessions.durable.begin_following() {
             return;
         }
@@ -70,7 +70,7 @@ impl Connections {
                 None => observed.owners.remove(&shard),
             };
             if owner.is_some() && before != owner {
-                self.attach_moved(shard);
+                self.reattach_shard_proxies(shard);
             }
         }
     }

@@ -34,7 +34,8 @@ const RETENTION: Duration = Duration::from_hours(1);
 pub struct TraceSettings {
     /// Also distinguishes the traces of one client.
     pub started_at: Timestamp,
-    pub until: Timestamp,
+    #[serde(rename = "until")]
+    pub ends_at: Timestamp,
     /// Whether the beginning of payloads is kept.
     pub has_payloads: bool,
 }
@@ -78,7 +79,8 @@ pub struct TraceEntry {
 /// A node's part of a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTrace {
-    pub recording: TraceSettings,
+    #[serde(rename = "recording")]
+    pub settings: TraceSettings,
     /// The oldest first.
     pub entries: Vec<TraceEntry>,
     pub overwritten: u64,
@@ -165,8 +167,8 @@ impl Tracer {
         if existing.is_none() && traces.len() >= TRACES_MAX {
             let end_times = traces
                 .iter_mut()
-                .map(|(name, trace)| (trace.get_mut().settings.until, name.clone()));
-            let Some((_, oldest)) = end_times.min().filter(|(until, _)| *until <= now) else {
+                .map(|(name, trace)| (trace.get_mut().settings.ends_at, name.clone()));
+            let Some((_, oldest)) = end_times.min().filter(|(ends_at, _)| *ends_at <= now) else {
                 return false;
             };
             traces.remove(&oldest);
@@ -179,19 +181,19 @@ impl Tracer {
         };
         traces.insert(client.as_str().to_owned(), Mutex::new(trace));
         self.latest_end_millis
-            .fetch_max(settings.until.millis(), Ordering::Relaxed);
+            .fetch_max(settings.ends_at.millis(), Ordering::Relaxed);
         true
     }
 
     pub(super) fn stop(&self, client: &ClientId) {
         let mut traces = self.traces.write();
         if let Some(trace) = traces.get_mut(client.as_str()) {
-            let until = &mut trace.get_mut().settings.until;
-            *until = self.clock.shared().min(*until);
+            let ends_at = &mut trace.get_mut().settings.ends_at;
+            *ends_at = self.clock.shared().min(*ends_at);
         }
         let end_times = traces
             .values_mut()
-            .map(|trace| trace.get_mut().settings.until.millis());
+            .map(|trace| trace.get_mut().settings.ends_at.millis());
         self.latest_end_millis
             .store(end_times.max().unwrap_or_default(), Ordering::Relaxed);
     }
@@ -199,11 +201,11 @@ impl Tracer {
     pub(super) fn read(&self, client: &ClientId, after: u64) -> Option<NodeTrace> {
         let now = self.clock.shared();
         let mut traces = self.traces.write();
-        traces.retain(|_, trace| now < trace.get_mut().settings.until + RETENTION);
+        traces.retain(|_, trace| now < trace.get_mut().settings.ends_at + RETENTION);
         let trace = traces.get_mut(client.as_str())?.get_mut();
         let entries = trace.entries.iter().filter(|entry| entry.number > after);
         Some(NodeTrace {
-            recording: trace.settings,
+            settings: trace.settings,
             entries: entries.cloned().collect(),
             overwritten: trace.overwritten,
         })
@@ -211,15 +213,15 @@ impl Tracer {
 
     /// Records an event if the client is traced.
     pub(crate) fn record<'a>(&self, client: &str, input: impl FnOnce() -> TraceInput<'a>) {
-        let until = self.latest_end_millis.load(Ordering::Relaxed);
-        if until == 0 {
+        let end_millis = self.latest_end_millis.load(Ordering::Relaxed);
+        if end_millis == 0 {
             return;
         }
         let now = self.clock.shared();
-        if now.millis() >= until {
+        if now.millis() >= end_millis {
             // It fails if a trace began meanwhile.
             let _is_reset = self.latest_end_millis.compare_exchange(
-                until,
+                end_millis,
                 0,
                 Ordering::Relaxed,
                 Ordering::Relaxed,
@@ -229,7 +231,7 @@ impl Tracer {
 
         let traces = self.traces.read();
         let trace = traces.get(client).map(Mutex::lock);
-        let Some(mut trace) = trace.filter(|trace| now < trace.settings.until) else {
+        let Some(mut trace) = trace.filter(|trace| now < trace.settings.ends_at) else {
             return;
         };
 

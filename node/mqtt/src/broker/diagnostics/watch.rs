@@ -64,7 +64,7 @@ impl Broker {
 
         let peer = Peer {
             address: SocketAddr::from(([0, 0, 0, 0], 0)),
-            target: None,
+            server_address: None,
             listener: ListenerId::new("api"),
             transport: Transport::Tcp,
             certificates: None,
@@ -105,7 +105,7 @@ impl Watch {
                 filter: filter.to_owned(),
                 options: SubscribeOptions::default(),
             }],
-            user: Vec::new(),
+            user_properties: Vec::new(),
         }));
 
         let session = self.session.as_mut().ok_or(ReasonCode::UnspecifiedError)?;
@@ -181,6 +181,6 @@ fn connect(client_id: String) -> Connect {
         request_problem_information: false,
         authentication_method: None,
         authentication_data: None,
-        user: Vec::new(),
+        user_properties: Vec::new(),
     }
 }

@@ -87,13 +87,13 @@ pub(crate) struct ConnectionInfo {
     pub(crate) expiry_seconds: u32,
     pub(crate) keep_alive_seconds: u16,
     pub(crate) address: SocketAddr,
-    pub(crate) target: Option<SocketAddr>,
+    pub(crate) server_address: Option<SocketAddr>,
     pub(crate) listener: ListenerId,
     pub(crate) principal: Arc<str>,
     pub(crate) device: Option<DeviceId>,
     pub(crate) is_attached: bool,
     pub(crate) _index_entry: IndexEntry,
-    pub(crate) since: Timestamp,
+    pub(crate) connected_at: Timestamp,
     /// Maximum number of unacknowledged messages to the client.
     pub(crate) window: u16,
 }
@@ -299,7 +299,7 @@ impl Mailbox {
 
         let outbound = state.outbound.take();
         let outbound = outbound.map_or_else(Outbound::default, |outbound| *outbound);
-        let sent = outbound.highest_sent();
+        let highest_sent = outbound.highest_sent();
         let qos0 = outbound.waiting().1;
         let mut undelivered = outbound.into_undelivered();
         if self.is_proxy() {
@@ -308,7 +308,7 @@ impl Mailbox {
 
         Some(DetachedConnection {
             undelivered,
-            highest_sent: sent,
+            highest_sent,
             link: state.link.take(),
         })
     }
@@ -328,7 +328,7 @@ impl Mailbox {
 
     /// Detaches the proxy. In-flight messages will be pushed again. `sent` is the highest sequence
     /// number sent to the client, if known. Returns the number of lost messages.
-    pub(crate) fn detach_proxy(&self, state: &mut State, sent: Option<u64>) -> usize {
+    pub(crate) fn detach_proxy(&self, state: &mut State, highest_sent: Option<u64>) -> usize {
         self.connected.store(false, Ordering::Release);
         state.gateway = None;
         state.window = 0;
@@ -340,7 +340,7 @@ impl Mailbox {
         let lost = state
             .outbound
             .as_mut()
-            .map_or(0, |outbound| outbound.detach(sent));
+            .map_or(0, |outbound| outbound.detach(highest_sent));
         state.shrink_if_idle();
         lost
     }
@@ -358,7 +358,7 @@ impl Mailbox {
         let outbound = state.outbound.take();
         let rows = outbound
             .as_ref()
-            .map_or_else(RemainingRows::default, |outbound| outbound.rows_left());
+            .map_or_else(RemainingRows::default, |outbound| outbound.remaining_rows());
         let outbound = outbound.filter(|_| self.role == Role::Clean);
 
         state.inbound = BTreeMap::new();

@@ -93,7 +93,7 @@ impl Mailboxes {
     }
 
     /// Like [`Self::iter`], for the clients of one shard.
-    pub(crate) fn of_shard(&self, shard: ShardId) -> Scan<'_> {
+    pub(crate) fn scan_shard(&self, shard: ShardId) -> Scan<'_> {
         self.scan(shard.0, self.shards)
     }
 

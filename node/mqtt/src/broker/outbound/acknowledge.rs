@@ -121,14 +121,14 @@ impl Outbound {
             self.inflight = VecDeque::new();
         }
         if self.stored_messages > 0 {
-            self.uncount(entry.cost);
+            self.subtract_stored_row(entry.cost);
         }
 
         AckEffect::Finished(entry.sequence)
     }
 
     /// Removes a row from the storage counters.
-    pub(super) fn uncount(&mut self, cost: usize) {
+    pub(super) fn subtract_stored_row(&mut self, cost: usize) {
         self.stored_messages = self.stored_messages.saturating_sub(1);
         self.stored_bytes = self.stored_bytes.saturating_sub(cost as u64);
         if self.stored_messages == 0 {

@@ -71,14 +71,14 @@ impl Outbound {
         let mut expired = Vec::new();
         for row in rows {
             let sequence = row.sequence;
-            let is_stored_only = sequence > self.loaded
+            let is_stored_only = sequence > self.highest_loaded
                 && sequence < self.next_sequence
                 && !row.released
                 && !self.deleting.contains(&sequence)
                 && self.uncommitted.binary_search(&sequence).is_err();
             if is_stored_only && (is_full || sequence > self.sent_before) {
-                self.spilled = self.spilled.saturating_sub(1);
-                self.uncount(row.cost);
+                self.spilled_rows = self.spilled_rows.saturating_sub(1);
+                self.subtract_stored_row(row.cost);
                 self.deleting.insert(sequence);
                 expired.push(sequence);
             } else {

@@ -135,11 +135,11 @@ pub(crate) struct Outbound {
     reassigning: BTreeSet<u64>,
     next_sequence: u64,
     /// Rows up to here belong to an earlier session of this client.
-    base: u64,
+    base_sequence: u64,
     /// Rows up to here are, or were, in memory.
-    loaded: u64,
+    highest_loaded: u64,
     /// Rows above `loaded`.
-    spilled: u64,
+    spilled_rows: u64,
     stored_messages: u64,
     stored_bytes: u64,
     /// The highest sequence number an earlier connection may have sent: up to here DUP is set.
@@ -170,8 +170,8 @@ impl Outbound {
         let first = first.max(1);
         Self {
             next_sequence: first,
-            base: first - 1,
-            loaded: first - 1,
+            base_sequence: first - 1,
+            highest_loaded: first - 1,
             ..Self::default()
         }
     }
@@ -188,7 +188,7 @@ impl Outbound {
         let count = rows.len() as u64;
         Self {
             next_sequence: continue_sequence(last, first),
-            spilled: count,
+            spilled_rows: count,
             stored_messages: count,
             stored_bytes: rows.iter().map(|(_, cost)| *cost as u64).sum(),
             sent_before,
@@ -254,12 +254,12 @@ impl Outbound {
             self.note_group(&share.filter);
         }
 
-        if connected && self.spilled == 0 && !self.is_full(size, limits) {
+        if connected && self.spilled_rows == 0 && !self.is_full(size, limits) {
             delivery.sequence = sequence;
-            self.loaded = sequence;
+            self.highest_loaded = sequence;
             self.push(delivery, size);
         } else {
-            self.spilled += 1;
+            self.spilled_rows += 1;
         }
         OfferResult::ToStore(sequence)
     }
@@ -281,10 +281,10 @@ impl Outbound {
             .position(|delivery| delivery.sequence == sequence)
         {
             if let Some(removed) = self.waiting.remove(index) {
-                self.forget(&removed);
+                self.subtract_waiting(&removed);
             }
-        } else if sequence > self.loaded {
-            self.spilled = self.spilled.saturating_sub(1);
+        } else if sequence > self.highest_loaded {
+            self.spilled_rows = self.spilled_rows.saturating_sub(1);
         }
     }
 
@@ -301,7 +301,7 @@ impl Outbound {
         }
 
         let delivery = self.waiting.pop_front()?;
-        self.forget(&delivery);
+        self.subtract_waiting(&delivery);
         if delivery.qos == Qos::ExactlyOnce {
             // The client may have the message from now on, so no other member may get it
             // (MQTT-4.8.2-5).
@@ -337,13 +337,13 @@ impl Outbound {
             .front()
             .copied()
             .unwrap_or(self.next_sequence);
-        let is_due = self.spilled > 0
-            && before > self.loaded + 1
+        let is_due = self.spilled_rows > 0
+            && before > self.highest_loaded + 1
             && free_slots > limits.window_messages / 2
             && self.waiting_bytes <= limits.window_bytes / 2;
 
         is_due.then_some(PageRequest {
-            after: self.loaded,
+            after: self.highest_loaded,
             before,
             limit: free_slots.min(PAGE_MAX),
             deleting: self.deleting.clone(),
@@ -360,7 +360,7 @@ impl Outbound {
         is_last: bool,
         limits: &QueueLimits,
     ) {
-        if (request.generation, request.after) != (self.read_generation, self.loaded) {
+        if (request.generation, request.after) != (self.read_generation, self.highest_loaded) {
             return; // the connection changed meanwhile
         }
 
@@ -369,18 +369,18 @@ impl Outbound {
             if row.sequence >= request.before || self.is_full(size, limits) {
                 return;
             }
-            self.loaded = row.sequence;
+            self.highest_loaded = row.sequence;
             let is_deleted = |deleting: &BTreeSet<u64>| deleting.contains(&row.sequence);
             if is_deleted(&self.deleting) || is_deleted(&request.deleting) {
                 continue; // acknowledged, and not counted any more
             }
-            self.spilled = self.spilled.saturating_sub(1);
+            self.spilled_rows = self.spilled_rows.saturating_sub(1);
             self.push(row, size);
         }
 
         // A drifted count must not cause endless reads of an empty table.
         if is_last && request.before == self.next_sequence {
-            self.spilled = 0;
+            self.spilled_rows = 0;
         }
     }
 
@@ -405,7 +405,7 @@ impl Outbound {
 
     /// Returns the highest sequence number loaded from storage.
     pub(crate) const fn loaded(&self) -> u64 {
-        self.loaded
+        self.highest_loaded
     }
 
     /// The number the next QoS 1 or 2 message takes.
@@ -420,7 +420,7 @@ impl Outbound {
 
     /// Messages waiting in memory and storage, those in flight not counted.
     pub(crate) fn queued(&self) -> u64 {
-        self.waiting.len() as u64 + self.spilled
+        self.waiting.len() as u64 + self.spilled_rows
     }
 
     fn may_send(&self, sequence: u64, window: usize) -> bool {
@@ -496,7 +496,7 @@ impl Outbound {
         self.waiting.push_back(delivery);
     }
 
-    fn forget(&mut self, delivery: &Delivery) {
+    fn subtract_waiting(&mut self, delivery: &Delivery) {
         self.waiting_bytes = self.waiting_bytes.saturating_sub(cost(&delivery.message));
         self.waiting_qos0 -= usize::from(delivery.qos == Qos::AtMostOnce);
         if self.waiting.is_empty() {

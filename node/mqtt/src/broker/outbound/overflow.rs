@@ -5,7 +5,7 @@ use umbel_core::{ids::ClientId, message::Qos};
 use super::Outbound;
 use crate::broker::{
     delivery::{Delivery, QueueLimits},
-    resend::{Resends, source_of},
+    resend::{Resends, resend_source},
 };
 
 impl Outbound {
@@ -36,13 +36,13 @@ impl Outbound {
             return false;
         };
 
-        self.forget(&oldest);
+        self.subtract_waiting(&oldest);
         self.record_evicted(oldest);
         true
     }
 
     pub(super) fn record_evicted(&mut self, delivery: Delivery) {
-        if source_of(&delivery.message).is_some() {
+        if resend_source(&delivery.message).is_some() {
             self.evicted.push(delivery.message);
         }
     }

@@ -27,11 +27,11 @@ pub(crate) struct RemainingRows {
     /// Some rows came from a shared subscription.
     pub(crate) has_shared: bool,
     /// Rows up to this sequence number belong to an earlier session.
-    pub(crate) base: u64,
+    pub(crate) base_sequence: u64,
     /// Rows from this sequence number on belong to a later session.
-    pub(crate) next: u64,
+    pub(crate) next_sequence: u64,
     /// Rows up to this sequence number may have been sent to the client.
-    pub(crate) sent: u64,
+    pub(crate) highest_sent: u64,
     /// Rows that are not known to be committed, or are already being reassigned.
     pub(crate) unsettled: BTreeSet<u64>,
     /// Acknowledged.
@@ -52,8 +52,8 @@ impl Outbound {
 
     /// Reassigns a spilled row to another member.
     pub(crate) fn reassign_row(&mut self, sequence: u64, cost: usize) {
-        self.spilled = self.spilled.saturating_sub(1);
-        self.uncount(cost);
+        self.spilled_rows = self.spilled_rows.saturating_sub(1);
+        self.subtract_stored_row(cost);
         self.deleting.insert(sequence);
         self.reassigning.insert(sequence);
     }
@@ -66,7 +66,7 @@ impl Outbound {
     /// Like [`Self::reassign_row`], but can be [undone](Self::restore_row). Returns false if the
     /// row is uncommitted, in memory or already reassigned.
     pub(crate) fn try_reassign_row(&mut self, sequence: u64, cost: usize) -> bool {
-        let is_stored_only = sequence > self.loaded
+        let is_stored_only = sequence > self.highest_loaded
             && sequence < self.next_sequence
             && !self.deleting.contains(&sequence)
             && self.uncommitted.binary_search(&sequence).is_err();
@@ -80,19 +80,19 @@ impl Outbound {
     pub(crate) fn restore_row(&mut self, sequence: u64, cost: usize) {
         if self.deleting.remove(&sequence) {
             self.reassigning.remove(&sequence);
-            self.spilled += 1;
+            self.spilled_rows += 1;
             self.stored_messages += 1;
             self.stored_bytes += cost as u64;
         }
     }
 
     /// See [`RemainingRows`].
-    pub(crate) fn rows_left(&self) -> RemainingRows {
+    pub(crate) fn remaining_rows(&self) -> RemainingRows {
         RemainingRows {
             has_shared: !self.groups.is_empty(),
-            base: self.base,
-            next: self.next_sequence,
-            sent: self.sent_before.max(self.highest_sent),
+            base_sequence: self.base_sequence,
+            next_sequence: self.next_sequence,
+            highest_sent: self.sent_before.max(self.highest_sent),
             unsettled: self
                 .uncommitted
                 .iter()

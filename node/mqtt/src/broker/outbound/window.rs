@@ -74,7 +74,7 @@ impl Outbound {
         rows: &[Row],
         deleting: &BTreeSet<u64>,
         unacknowledged: &[(u64, Stage)],
-        highest: u64,
+        highest_pushed: u64,
     ) -> Vec<u64> {
         let unacknowledged: BTreeMap<_, _> = unacknowledged.iter().copied().collect();
         let mut acknowledged = Vec::new();
@@ -83,7 +83,7 @@ impl Outbound {
             if self.deleting.contains(&row.sequence) || deleting.contains(&row.sequence) {
                 continue;
             }
-            self.spilled = self.spilled.saturating_sub(1);
+            self.spilled_rows = self.spilled_rows.saturating_sub(1);
             if unacknowledged.contains_key(&row.sequence) {
                 self.add_inflight(InFlight {
                     sequence: row.sequence,
@@ -97,15 +97,15 @@ impl Outbound {
                     shared: None,
                 });
             } else {
-                self.uncount(row.cost);
+                self.subtract_stored_row(row.cost);
                 self.deleting.insert(row.sequence);
                 acknowledged.push(row.sequence);
             }
         }
 
-        self.loaded = self.loaded.max(highest);
+        self.highest_loaded = self.highest_loaded.max(highest_pushed);
         // Never reuse a number that the client may know, regardless of what was recovered.
-        self.next_sequence = self.next_sequence.max(highest + 1);
+        self.next_sequence = self.next_sequence.max(highest_pushed + 1);
         acknowledged
     }
 
@@ -121,7 +121,7 @@ impl Outbound {
 
     /// Rows up to here belong to an earlier session of the client.
     pub(crate) const fn base(&self) -> u64 {
-        self.base
+        self.base_sequence
     }
 
     /// Returns the highest sequence number that an earlier connection may have been sent.
@@ -130,8 +130,8 @@ impl Outbound {
     }
 
     /// See [`Self::sent`].
-    pub(crate) fn set_sent(&mut self, sent: u64) {
-        self.sent_before = sent;
+    pub(crate) fn set_sent_before(&mut self, sequence: u64) {
+        self.sent_before = sequence;
     }
 
     /// The highest sequence number this connection was sent.
@@ -142,9 +142,11 @@ impl Outbound {
     /// Resets the queue after its proxy detached. The rows are read again for the next one. `sent`
     /// is the highest sequence number sent to the client. If it is unknown, all pushed messages
     /// count as sent.
-    pub(crate) fn detach(&mut self, sent: Option<u64>) -> usize {
+    pub(crate) fn detach(&mut self, highest_sent: Option<u64>) -> usize {
         let lost = self.waiting_qos0;
-        self.sent_before = self.sent_before.max(sent.unwrap_or(self.highest_sent));
+        self.sent_before = self
+            .sent_before
+            .max(highest_sent.unwrap_or(self.highest_sent));
         self.highest_sent = 0;
 
         self.waiting = VecDeque::new();
@@ -154,9 +156,9 @@ impl Outbound {
         self.waiting_bytes = 0;
         self.waiting_qos0 = 0;
 
-        self.loaded = self.base;
+        self.highest_loaded = self.base_sequence;
         self.read_generation += 1;
-        self.spilled = self.stored_messages;
+        self.spilled_rows = self.stored_messages;
         lost
     }
 }

@@ -31,22 +31,26 @@ pub struct ConnectionRef {
 /// A gateway's request to receive the pushes of a session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Attach {
-    pub speaker: ConnectionRef,
+    #[serde(rename = "speaker")]
+    pub connection: ConnectionRef,
     /// Identifies this attempt in pushes. Increases with each attempt of a gateway.
     pub generation: u64,
     /// The gateway's incarnation.
     pub boot: Boot,
     /// The session is new, and any earlier state is discarded.
-    pub fresh: bool,
+    #[serde(rename = "fresh")]
+    pub is_fresh: bool,
     /// Maximum number of unacknowledged messages to the client.
     pub window: u16,
     /// Messages that the gateway holds and the client has not acknowledged.
     pub unacknowledged: Vec<(u64, Stage)>,
     /// The highest sequence number that was pushed for this connection.
-    pub highest: u64,
+    #[serde(rename = "highest")]
+    pub highest_pushed: u64,
     /// Highest sequence number that an earlier connection may have been sent, if an owner reported
     /// it.
-    pub sent: Option<u64>,
+    #[serde(rename = "sent")]
+    pub sent_before: Option<u64>,
 }
 
 /// The session state that the gateway needs.
@@ -74,7 +78,8 @@ pub struct SubscriptionRequest {
     /// Subscription identifier.
     pub id: Option<NonZeroU32>,
     /// Retained messages are due even if the subscription was there already.
-    pub retained_if_known: bool,
+    #[serde(rename = "retained_if_known")]
+    pub retained_if_existing: bool,
     /// Retained messages are due if the subscription is new.
     pub retained_if_new: bool,
 }
@@ -113,7 +118,8 @@ impl ProgressDigest {
 /// The progress of a proxy, for reconciliation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProxyProgress {
-    pub speaker: ConnectionRef,
+    #[serde(rename = "speaker")]
+    pub connection: ConnectionRef,
     /// The generation of the successful attach.
     pub generation: u64,
     /// Number of messages received.
@@ -198,13 +204,16 @@ pub struct PushedMessage {
 /// A batch of messages for a proxy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Push {
-    pub speaker: ConnectionRef,
+    #[serde(rename = "speaker")]
+    pub connection: ConnectionRef,
     /// The generation of the successful attach.
     pub generation: u64,
     /// Number of messages pushed before this batch, for gap detection.
-    pub before: u64,
+    #[serde(rename = "before")]
+    pub pushed_before: u64,
     /// Highest sequence number that an earlier connection may have been sent.
-    pub sent: u64,
+    #[serde(rename = "sent")]
+    pub sent_before: u64,
     /// In order.
     pub items: Vec<PushedMessage>,
 }
@@ -212,7 +221,8 @@ pub struct Push {
 /// Acknowledgements of one client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Acked {
-    pub speaker: ConnectionRef,
+    #[serde(rename = "speaker")]
+    pub connection: ConnectionRef,
     /// The generation of the successful attach.
     pub generation: u64,
     pub sequences: Vec<u64>,

@@ -91,11 +91,13 @@ pub struct Deliver {
     pub id: MessageId,
     pub message: Arc<Message>,
     /// Deliver to clean sessions.
-    pub clean: bool,
+    #[serde(rename = "clean")]
+    pub has_clean_sessions: bool,
     /// Deliver to the durable sessions of these shards.
     pub shards: Vec<ShardId>,
     /// Delivery to a device's subscriptions to its own topics.
-    pub own: OwnTopicScope,
+    #[serde(rename = "own")]
+    pub own_topic: OwnTopicScope,
     /// Retry while a shard is busy.
     pub should_retry: bool,
 }
@@ -110,7 +112,8 @@ pub struct Pick {
     pub filter: String,
     pub dest: Dest,
     /// Offline durable sessions are eligible too.
-    pub absent_too: bool,
+    #[serde(rename = "absent_too")]
+    pub includes_offline: bool,
     /// Retry while a shard is busy.
     pub should_retry: bool,
 }
@@ -124,7 +127,8 @@ pub struct RetainedPageRequest {
     pub after: Option<String>,
     pub limit: usize,
     /// Return only committed messages.
-    pub committed: bool,
+    #[serde(rename = "committed")]
+    pub committed_only: bool,
 }
 
 /// Retained messages in the order of their topics.
@@ -134,7 +138,8 @@ pub struct RetainedPage {
     /// Cursor for the next page, if there may be one.
     pub next: Option<String>,
     /// Shards that the node does not serve. Their topics are missing from the page.
-    pub refused: Vec<ShardId>,
+    #[serde(rename = "refused")]
+    pub unserved_shards: Vec<ShardId>,
 }
 
 /// The result of a [`Pick`].
@@ -176,7 +181,8 @@ pub struct RelayId {
 pub struct Relay {
     pub client: ClientId,
     /// Gateways to which the sender delivers directly.
-    pub except: Vec<NodeId>,
+    #[serde(rename = "except")]
+    pub excluded_gateways: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -245,7 +251,7 @@ pub enum DeliveryOutcome {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RouteResponse {
     /// Acknowledged.
-    Heard,
+    Acknowledged,
     /// The stream has a gap. The sender must resend all subscriptions.
     Missed,
     /// The result for each class of recipients.
@@ -260,7 +266,7 @@ pub enum RouteResponse {
     /// The result for a shared subscription.
     Picked(Picked),
     /// The result of storing a retained message.
-    Kept(DeliveryOutcome),
+    Retained(DeliveryOutcome),
     RetainedPage(RetainedPage),
     /// The pages of the first requests, as many as fit. Since release 0.4.
     RetainedPages(Vec<RetainedPage>),

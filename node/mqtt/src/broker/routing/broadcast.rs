@@ -52,14 +52,14 @@ const SHARED_PUBLISHERS: [&str; 3] = ["$http", TRUSTED_PUBLISHER, "$rule"];
 /// The outcomes of a fan-out.
 pub(super) struct Enqueued {
     /// The commits for durable sessions. A shard may appear more than once.
-    pub(super) rows: Vec<(ShardId, Pending)>,
+    pub(super) commits: Vec<(ShardId, Pending)>,
     /// Completes when the message was offered to every session.
     pub(super) queued: Pending,
 }
 
 impl Enqueued {
-    pub(super) fn all(self) -> Pending {
-        self.rows
+    pub(super) fn into_pending(self) -> Pending {
+        self.commits
             .into_iter()
             .fold(self.queued, |combined, (_, commit)| combined.and(commit))
     }
@@ -86,17 +86,17 @@ impl OrderKey {
 /// The deferred fan-outs: broadcasts, and the messages that wait for them.
 pub(crate) struct Broadcasts {
     /// The last deferred fan-out of each key.
-    last: Mutex<BTreeMap<OrderKey, Pending>>,
+    last_fan_outs: Mutex<BTreeMap<OrderKey, Pending>>,
     bytes: AtomicUsize,
-    slices: Semaphore,
+    slice_permits: Semaphore,
 }
 
 impl Default for Broadcasts {
     fn default() -> Self {
         Self {
-            last: Mutex::default(),
+            last_fan_outs: Mutex::default(),
             bytes: AtomicUsize::new(0),
-            slices: Semaphore::new(SLICES_MAX),
+            slice_permits: Semaphore::new(SLICES_MAX),
         }
     }
 }
@@ -107,7 +107,7 @@ impl Broadcasts {
         if self.bytes.load(Ordering::Acquire) < PAUSE_BYTES {
             return None;
         }
-        self.last
+        self.last_fan_outs
             .lock()
             .get(&OrderKey::Publisher(client.clone()))
             .cloned()
@@ -115,28 +115,32 @@ impl Broadcasts {
 
     fn blocks(&self, message: &Message) -> bool {
         self.bytes.load(Ordering::Acquire) > 0
-            && OrderKey::of(message).any(|key| self.last.lock().contains_key(&key))
+            && OrderKey::of(message).any(|key| self.last_fan_outs.lock().contains_key(&key))
     }
 
     /// Registers a fan-out and returns its predecessors, or `None` at the memory limit.
     fn register(&self, message: &Message, bytes: usize, queued: &Pending) -> Option<Vec<Pending>> {
-        let mut last = self.last.lock();
+        let mut last_fan_outs = self.last_fan_outs.lock();
         if self.bytes.load(Ordering::Acquire) >= DEFERRED_BYTES_MAX {
             return None;
         }
         self.bytes.fetch_add(bytes, Ordering::AcqRel);
         Some(
             OrderKey::of(message)
-                .filter_map(|key| last.insert(key, queued.clone()))
+                .filter_map(|key| last_fan_outs.insert(key, queued.clone()))
                 .collect(),
         )
     }
 
     fn release(&self, message: &Message, bytes: usize) {
-        let mut last = self.last.lock();
+        let mut last_fan_outs = self.last_fan_outs.lock();
         for key in OrderKey::of(message) {
-            if last.get(&key).and_then(Pending::outcome_if_ready).is_some() {
-                last.remove(&key);
+            if last_fan_outs
+                .get(&key)
+                .and_then(Pending::outcome_if_ready)
+                .is_some()
+            {
+                last_fan_outs.remove(&key);
             }
         }
         self.bytes.fetch_sub(bytes, Ordering::AcqRel);
@@ -211,7 +215,7 @@ impl Routing {
             self.enqueue_for(message, receiver, &mut batch);
         }
         Enqueued {
-            rows: batch.commit_each(),
+            commits: batch.commit_each(),
             queued: Pending::Ready(Outcome::NoMatch),
         }
     }
@@ -222,14 +226,14 @@ impl DeferredFanOut {
         let count = receivers.len();
         let bytes = TASK_BYTES + cost(&self.message) + count * size_of::<Receiver>();
         let mut groups = BTreeMap::new();
-        let mut rows = Vec::new();
+        let mut commits = Vec::new();
         for receiver in receivers {
             let shard = needs_row(&self.message, &receiver).then(|| receiver.mailbox.shard());
             let group = groups.entry(shard).or_insert_with(|| Group {
                 receivers: Vec::new(),
                 completer: shard.map(|shard| {
                     let (commit_completer, ticket) = Ticket::pair();
-                    rows.push((shard, Pending::Waiting(ticket)));
+                    commits.push((shard, Pending::Waiting(ticket)));
                     commit_completer
                 }),
             });
@@ -251,7 +255,7 @@ impl DeferredFanOut {
             {
                 completer.complete(Outcome::QuotaExceeded);
             }
-            return Enqueued { rows, queued };
+            return Enqueued { commits, queued };
         };
 
         tokio::spawn(critical("broadcast", async move {
@@ -264,7 +268,7 @@ impl DeferredFanOut {
             queue_completer.complete(Outcome::Done);
             self.routing.broadcasts.release(&self.message, bytes);
         }));
-        Enqueued { rows, queued }
+        Enqueued { commits, queued }
     }
 
     async fn deliver(&self, group: Group) {
@@ -290,7 +294,7 @@ impl DeferredFanOut {
         let slice_size = (SLICE_BYTES / cost(&self.message)).clamp(1, SLICE_RECEIVERS);
         let mut outcome = Outcome::Done;
         while receivers.len() > 0 && outcome.is_done() {
-            let _permit = self.routing.broadcasts.slices.acquire().await;
+            let _permit = self.routing.broadcasts.slice_permits.acquire().await;
             outcome = self
                 .enqueue(receivers.by_ref().take(slice_size))
                 .outcome()

@@ -125,11 +125,11 @@ impl Routing {
             },
             RouteRequest::ClearRetained { client, shards } => {
                 let cleared = Arc::clone(self).clear_local(client, shards);
-                Box::pin(async move { Ok(RouteResponse::Kept(cleared.await.into())) })
+                Box::pin(async move { Ok(RouteResponse::Retained(cleared.await.into())) })
             },
             RouteRequest::Returned(backups) => {
                 self.shared_backups.forget(from, &backups);
-                Box::pin(std::future::ready(Ok(RouteResponse::Heard)))
+                Box::pin(std::future::ready(Ok(RouteResponse::Acknowledged)))
             },
         }
     }

@@ -117,10 +117,10 @@ impl Routing {
         }
         let mut enqueued = self.enqueue_all(message, receivers, *retry_policy, origin);
         let rejection = |shard| (shard, Pending::Ready(Outcome::QuotaExceeded));
-        enqueued.rows.extend(blocked.into_iter().map(rejection));
+        enqueued.commits.extend(blocked.into_iter().map(rejection));
 
         let nodes = &self.common.nodes;
-        for (shard, commit) in &enqueued.rows {
+        for (shard, commit) in &enqueued.commits {
             if matches!(commit, Pending::Ready(Outcome::QuotaExceeded))
                 && (gateway == nodes.me() || nodes.oldest_release() >= Release::V0_4)
             {

@@ -12,7 +12,7 @@ use umbel_storage::ProposeError;
 use super::{
     Routing,
     broadcast::{Enqueued, needs_row},
-    retained_quota::{RetainQuotaError, holder},
+    retained_quota::{RetainQuotaError, quota_holder},
     router::{Receiver, Scope},
     routes::Envelope,
 };
@@ -52,7 +52,7 @@ impl Routing {
                 },
                 Err(_full) => {
                     return self
-                        .or_route_again(Outcome::QuotaExceeded, retry_policy)
+                        .settle_or_reroute(Outcome::QuotaExceeded, retry_policy)
                         .into();
                 },
             }
@@ -63,13 +63,13 @@ impl Routing {
     }
 
     /// Settles a retained write. A retry routes the message with `retry_policy`.
-    pub(super) fn or_route_again(
+    pub(super) fn settle_or_reroute(
         self: &Arc<Self>,
         outcome: Outcome,
         retry_policy: RetryPolicy,
     ) -> Settled {
         let routing = Arc::clone(self);
-        let settled = Settled::or_retry(outcome, move |context| {
+        let settled = Settled::with_retry(outcome, move |context| {
             let message = Message {
                 cause: None,
                 is_logged: false,
@@ -145,7 +145,7 @@ impl Routing {
         };
         let committed = Pending::Ready(matched)
             .and(self.enqueue_standalone(self.new_envelope(&message, retry_policy), receivers));
-        let shared = self.share(&message, shared, retry_policy, matched);
+        let shared = self.share_with_groups(&message, shared, retry_policy, matched);
         committed.and(shared).and(retained)
     }
 
@@ -158,22 +158,22 @@ impl Routing {
         let enqueued = self.enqueue_in_order(self.common.nodes.me(), &envelope, receivers);
         let is_done =
             |(_, commit): &(_, Pending)| commit.outcome_if_ready().is_some_and(Outcome::is_done);
-        if envelope.retry_policy.retries() || enqueued.rows.iter().all(is_done) {
-            return enqueued.all();
+        if envelope.retry_policy.retries() || enqueued.commits.iter().all(is_done) {
+            return enqueued.into_pending();
         }
 
-        let Enqueued { rows, queued } = enqueued;
+        let Enqueued { commits, queued } = enqueued;
         let routing = Arc::clone(self);
         queued.and(start_settled(Box::pin(async move {
             let mut outcome = Outcome::Done;
             let mut failed = Vec::new();
-            for (shard, commit) in rows {
+            for (shard, commit) in commits {
                 let committed = commit.outcome().await;
                 failed.extend((!committed.is_done()).then_some(shard));
                 outcome = outcome.and(committed);
             }
 
-            Settled::or_retry(outcome, move |_| {
+            Settled::with_retry(outcome, move |_| {
                 let message = &envelope.message;
                 let publisher = message.publisher.as_ref();
                 let mut receivers =
@@ -238,7 +238,7 @@ impl Routing {
             .change(message, attempt)
             .inspect_err(|error| {
                 if let (RetainQuotaError::Client(quota, limit), Some(client)) =
-                    (*error, holder(message))
+                    (*error, quota_holder(message))
                 {
                     self.common
                         .quota_exceeded(&client, &message.topic, quota, limit);
@@ -266,7 +266,7 @@ impl Routing {
                     .as_ref()
                     .filter(|_| outcome == Err(ProposeError::Busy) && attempts.next().is_some());
                 let Some(message) = retry_message else {
-                    return routing.or_route_again(outcome.into(), RetryPolicy::RetainOnly);
+                    return routing.settle_or_reroute(outcome.into(), RetryPolicy::RetainOnly);
                 };
 
                 // A retried will must not replace a message that its device published after
@@ -278,7 +278,8 @@ impl Routing {
                         Some(false) => break,
                         None if attempts.next().is_some() => {},
                         None => {
-                            return routing.or_route_again(outcome.into(), RetryPolicy::RetainOnly);
+                            return routing
+                                .settle_or_reroute(outcome.into(), RetryPolicy::RetainOnly);
                         },
                     }
                 }

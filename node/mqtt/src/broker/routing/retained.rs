@@ -24,7 +24,7 @@ use umbel_storage::{ProposeError, Receipt, Table, Write};
 
 use self::superseded::WriteReceipt;
 use super::{
-    retained_quota::{Amount, RetainQuotaError, Usage, holder, is_trusted},
+    retained_quota::{Amount, RetainQuotaError, Usage, is_trusted, quota_holder},
     writers::Writers,
 };
 use crate::broker::{common::Common, delivery::cost, lifetime::Moment, retry::Attempt, rows};
@@ -59,7 +59,7 @@ impl Entry {
             bytes: cost(message) as u64,
             expires_at: message.expires_at,
             uncommitted: None,
-            holder: holder(message),
+            holder: quota_holder(message),
         }
     }
 }
@@ -288,7 +288,7 @@ impl RetainedStore {
     }
 
     /// A page of the topics that use the quota of a client, and the start of the next page.
-    pub(crate) fn held_by(
+    pub(crate) fn topics_charged_to(
         &self,
         client: &ClientId,
         after: Option<&str>,
@@ -351,7 +351,7 @@ impl RetainedStore {
         inner: &mut Inner,
         message: &Message,
     ) -> Result<(), RetainQuotaError> {
-        if self.fits(inner, message).is_ok() {
+        if self.check_quota(inner, message).is_ok() {
             return Ok(());
         }
         let now = message.received_at;
@@ -359,10 +359,10 @@ impl RetainedStore {
             inner.purged_at = now;
             self.purge(inner, now);
         }
-        self.fits(inner, message)
+        self.check_quota(inner, message)
     }
 
-    fn fits(&self, inner: &Inner, message: &Message) -> Result<(), RetainQuotaError> {
+    fn check_quota(&self, inner: &Inner, message: &Message) -> Result<(), RetainQuotaError> {
         let existing = inner.index.get(&message.topic);
         let bytes = cost(message) as u64;
         let count = inner.index.len() + usize::from(existing.is_none());
@@ -371,7 +371,8 @@ impl RetainedStore {
             return Err(RetainQuotaError::Node);
         }
 
-        let Some(holder) = holder(message).filter(|_| !is_trusted(message, &self.quota.trusted))
+        let Some(holder) =
+            quota_holder(message).filter(|_| !is_trusted(message, &self.quota.trusted))
         else {
             return Ok(());
         };

@@ -28,7 +28,7 @@ impl Routing {
         let common = &self.common;
         let mut remaining = (0..common.ledger.shards()).map(ShardId).collect();
 
-        for (node, shards) in self.by_owner(&remaining) {
+        for (node, shards) in self.group_shards_by_owner(&remaining) {
             remaining.retain(|shard| !shards.contains(shard));
             let client = client.clone();
             let outcome = if node == common.nodes.me() {
@@ -39,7 +39,7 @@ impl Routing {
                     shards,
                 });
                 match common.peers.request(node, request, TIMEOUT).await {
-                    Ok(peers::PeerResponse::Routes(routes::RouteResponse::Kept(result))) => {
+                    Ok(peers::PeerResponse::Routes(routes::RouteResponse::Retained(result))) => {
                         result.into()
                     },
                     Ok(_) | Err(_) => Outcome::Unavailable,
@@ -66,7 +66,7 @@ impl Routing {
         let mut after = None;
         // The index lacks the topics of a shard that this node does not serve.
         while self.serves_all(&shards) {
-            let (topics, next) = self.retained.held_by(&client, after.as_deref());
+            let (topics, next) = self.retained.topics_charged_to(&client, after.as_deref());
             let now = self.common.now();
             let deletions = topics.into_iter().filter_map(|topic| {
                 let empty = Message::from_cluster(topic, Bytes::new(), Qos::AtLeastOnce, now);

@@ -27,7 +27,7 @@ pub(crate) struct Amount {
 
 /// The client whose quota a retained message uses: its publisher. HTTP callers publish under a reserved ID, so their
 /// messages count for the device that owns the topic, if there is one.
-pub(super) fn holder(message: &Message) -> Option<ClientId> {
+pub(super) fn quota_holder(message: &Message) -> Option<ClientId> {
     match &message.publisher {
         Some(client) if !client.as_str().starts_with('$') => Some(client.clone()),
         server => device_scope(&message.topic)

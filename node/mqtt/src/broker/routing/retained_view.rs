@@ -40,7 +40,9 @@ impl Routing {
         topic: &str,
     ) -> Result<Option<Message>, RetainedUnavailable> {
         let shard = ShardId::for_key(topic, self.common.ledger.shards());
-        let page = self.gather(topic, BTreeSet::from([shard]), None, 1).await?;
+        let page = self
+            .collect_retained_page(topic, BTreeSet::from([shard]), None, 1)
+            .await?;
         Ok(page.messages.into_iter().next())
     }
 
@@ -51,12 +53,12 @@ impl Routing {
         limit: usize,
     ) -> Result<RetainedPage, RetainedUnavailable> {
         let shards = (0..self.common.ledger.shards()).map(ShardId).collect();
-        self.gather("#", shards, after, limit.clamp(1, PAGE_MAX))
+        self.collect_retained_page("#", shards, after, limit.clamp(1, PAGE_MAX))
             .await
     }
 
     /// Queries the owners of the shards and merges their pages.
-    async fn gather(
+    async fn collect_retained_page(
         &self,
         filter: &str,
         mut shards: BTreeSet<ShardId>,
@@ -71,17 +73,20 @@ impl Routing {
 
         loop {
             changes.mark_unchanged();
-            let request = self.by_owner(&shards).into_iter().map(|(node, shards)| {
-                let request = RetainedPageRequest {
-                    filter: filter.to_owned(),
-                    shards,
-                    after: after.map(str::to_owned),
-                    limit,
-                    committed: true,
-                };
-                let requested_shards = request.shards.clone();
-                (requested_shards, self.request_page(node, request))
-            });
+            let request = self
+                .group_shards_by_owner(&shards)
+                .into_iter()
+                .map(|(node, shards)| {
+                    let request = RetainedPageRequest {
+                        filter: filter.to_owned(),
+                        shards,
+                        after: after.map(str::to_owned),
+                        limit,
+                        committed_only: true,
+                    };
+                    let requested_shards = request.shards.clone();
+                    (requested_shards, self.request_page(node, request))
+                });
 
             // Send all requests first, so that they run concurrently.
             let request: Vec<_> = request.collect();
@@ -89,7 +94,7 @@ impl Routing {
                 let Some(page) = response.await else { continue };
                 for shard in requested_shards
                     .iter()
-                    .filter(|shard| !page.refused.contains(shard))
+                    .filter(|shard| !page.unserved_shards.contains(shard))
                 {
                     shards.remove(shard);
                 }
@@ -110,7 +115,10 @@ impl Routing {
         }
     }
 
-    pub(super) fn by_owner(&self, shards: &BTreeSet<ShardId>) -> BTreeMap<NodeId, Vec<ShardId>> {
+    pub(super) fn group_shards_by_owner(
+        &self,
+        shards: &BTreeSet<ShardId>,
+    ) -> BTreeMap<NodeId, Vec<ShardId>> {
         let mut by_owner: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for shard in shards {
             if let Some(owner) = self.common.nodes.owner(*shard) {

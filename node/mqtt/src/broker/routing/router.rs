@@ -51,9 +51,9 @@ pub(crate) struct Scope<'a> {
     pub(crate) clean: bool,
     pub(crate) durable: Shards<'a>,
     /// Clean sessions that match through their own device's topics.
-    pub(crate) own_clean: bool,
+    pub(crate) own_topic_clean: bool,
     /// Durable sessions that match through their own device's topics.
-    pub(crate) own_durable: bool,
+    pub(crate) own_topic_durable: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,14 +76,14 @@ impl Scope<'_> {
     pub(crate) const ALL: Self = Self {
         clean: true,
         durable: Shards::All,
-        own_clean: true,
-        own_durable: true,
+        own_topic_clean: true,
+        own_topic_durable: true,
     };
 
     fn includes(&self, target: &Target) -> bool {
         match (target.is_own, target.mailbox.is_durable()) {
-            (true, true) => self.own_durable,
-            (true, false) => self.own_clean,
+            (true, true) => self.own_topic_durable,
+            (true, false) => self.own_topic_clean,
             (false, true) => self.durable.includes(&target.mailbox),
             (false, false) => self.clean,
         }

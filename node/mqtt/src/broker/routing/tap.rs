@@ -100,7 +100,7 @@ impl Routing {
         let writes = Some(outcome.writes).filter(|_| is_awaited);
         let mut tapped = Tapped {
             stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
-            is_matched: outcome.is_taken,
+            is_matched: outcome.is_matched,
             is_consumed: outcome.is_consumed,
         };
 
@@ -168,7 +168,7 @@ fn settle_profile(committed: Result<(), Refused>) -> Settled {
         },
         Err(_) => Outcome::Unavailable,
     };
-    Settled::or_retry(outcome, retry_profile).writing_state()
+    Settled::with_retry(outcome, retry_profile).writing_state()
 }
 
 fn retry_profile(context: RetryContext<'_>) -> Pending {

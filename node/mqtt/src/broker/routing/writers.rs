@@ -98,11 +98,11 @@ impl Writers {
     }
 
     /// Drops old entries. Returns up to `max` topics whose tombstones can be deleted.
-    pub(super) fn forget(&mut self, max: usize, now: Instant) -> Vec<String> {
+    pub(super) fn forget(&mut self, limit: usize, now: Instant) -> Vec<String> {
         if self.is_due(now) {
             self.rotate(now);
         }
-        let rest = self.evicted_topics.len().saturating_sub(max);
+        let rest = self.evicted_topics.len().saturating_sub(limit);
         let mut topics = self.evicted_topics.split_off(rest);
         topics.retain(|topic| self.writer(topic).is_none());
         topics

@@ -47,7 +47,7 @@ pub(crate) struct OfflineMembers(Mutex<BTreeMap<ClientId, OfflineMember>>);
 
 #[derive(Debug)]
 struct OfflineMember {
-    since: Instant,
+    offline_since: Instant,
     is_offering: bool,
 }
 
@@ -68,7 +68,7 @@ impl Sessions {
         for session in offline_sessions {
             let client = session.client().clone();
             let mut member = tracked.remove(&client).unwrap_or_else(|| OfflineMember {
-                since: Instant::now(),
+                offline_since: Instant::now(),
                 is_offering: false,
             });
 
@@ -78,10 +78,12 @@ impl Sessions {
             if may_begin && self.has_connected_group_member(&session) {
                 member.is_offering = true;
                 active_offers += 1;
-                let may_reconnect = member.since.elapsed() < RECONNECT_GRACE;
+                let may_reconnect = member.offline_since.elapsed() < RECONNECT_GRACE;
                 let sessions = Weak::clone(&self.weak_self);
                 let session = Arc::clone(&session);
-                tokio::spawn(async move { offer(sessions, session, may_reconnect).await });
+                tokio::spawn(async move {
+                    offer_queue_to_group(sessions, session, may_reconnect).await;
+                });
             }
             still_offline.insert(client, member);
         }
@@ -114,7 +116,7 @@ impl Sessions {
 
     /// Offers the messages after a sequence number. Returns the position to retry from if a message
     /// was not accepted.
-    async fn offer_from(
+    async fn offer_rows_after(
         &self,
         session: &Arc<Mailbox>,
         mut after: u64,
@@ -142,7 +144,7 @@ impl Sessions {
                 {
                     continue;
                 }
-                if !self.offer_one(session, row, &filter, generation).await {
+                if !self.offer_row(session, row, &filter, generation).await {
                     retry_after = retry_after.or(Some(previous));
                     failed_groups.push(filter);
                 }
@@ -155,7 +157,7 @@ impl Sessions {
     }
 
     /// Offers one message. On false, it and the later messages of its group stay queued.
-    async fn offer_one(
+    async fn offer_row(
         &self,
         session: &Arc<Mailbox>,
         row: Delivery,
@@ -207,13 +209,19 @@ impl Sessions {
 
 /// Offers an offline member's messages until it returns, no other member is connected, or none are
 /// left.
-async fn offer(sessions: Weak<Sessions>, session: Arc<Mailbox>, may_reconnect: bool) {
+async fn offer_queue_to_group(
+    sessions: Weak<Sessions>,
+    session: Arc<Mailbox>,
+    may_reconnect: bool,
+) {
     let mut cursor = Some(0);
     while let Some(after) = cursor {
         let Some(sessions) = sessions.upgrade() else {
             return;
         };
-        cursor = sessions.offer_from(&session, after, may_reconnect).await;
+        cursor = sessions
+            .offer_rows_after(&session, after, may_reconnect)
+            .await;
 
         let should_continue = session.readiness() == MemberReadiness::Offline
             && sessions.has_connected_group_member(&session);

@@ -122,7 +122,7 @@ impl Sessions {
         recovered.unreadable += queues.unreadable;
         self.common.receipts.load(shard, term, queues.receipts);
 
-        let floor = self.durable.floor(shard);
+        let floor = self.durable.sequence_floor(shard);
         let window = usize::from(self.common.config.inflight_max);
         let mut members = Vec::new();
         for (client, queue) in queues.rows {
@@ -164,7 +164,7 @@ impl Sessions {
         recovered: &mut Recovered,
     ) {
         let mut subscriptions = 0;
-        self.each_row(
+        self.for_each_row(
             shard,
             Table::Subscription,
             &mut recovered.unreadable,
@@ -198,7 +198,7 @@ impl Sessions {
         let generation_key = rows::generation_key();
         let unreadable = &mut queues.unreadable;
 
-        let is_complete = self.each_row(shard, Table::Queue, unreadable, |key, value| {
+        let is_complete = self.for_each_row(shard, Table::Queue, unreadable, |key, value| {
             if key == generation_key {
                 generation = rows::decode_generation(value).unwrap_or_default();
                 return generation > 0;
@@ -239,13 +239,13 @@ impl Sessions {
     }
 
     fn recover_inbound(self: &Arc<Self>, shard: ShardId, term: Term, recovered: &mut Recovered) {
-        self.each_row(
+        self.for_each_row(
             shard,
             Table::Inbound,
             &mut recovered.unreadable,
             |key, _| {
                 let parsed_key = rows::split(key)
-                    .and_then(|(client, rest)| Some((client, rows::identifier(rest)?)));
+                    .and_then(|(client, rest)| Some((client, rows::parse_packet_id(rest)?)));
                 let Some((client, id)) = parsed_key else {
                     return false;
                 };
@@ -261,7 +261,7 @@ impl Sessions {
     fn recover_retained(self: &Arc<Self>, shard: ShardId, recovered: &mut Recovered) {
         let mut retained = 0;
         let now = self.common.now();
-        self.each_row(
+        self.for_each_row(
             shard,
             Table::Retained,
             &mut recovered.unreadable,
@@ -290,7 +290,7 @@ impl Sessions {
                 .remove_subscriptions(&ended.subscriptions, &old);
         }
 
-        let floor = self.durable.floor(shard);
+        let floor = self.durable.sequence_floor(shard);
         let mailbox = Arc::new(Mailbox::durable(
             client.clone(),
             self.common.summaries.of(shard),
@@ -313,7 +313,7 @@ impl Sessions {
         let mut clients_without_mailbox = Vec::new();
         let mut unreadable = 0;
         let mut will_checks = Vec::new();
-        self.each_row(shard, Table::Device, &mut unreadable, |key, value| {
+        self.for_each_row(shard, Table::Device, &mut unreadable, |key, value| {
             let client = std::str::from_utf8(key).ok();
             let client = client.and_then(|text| ClientId::parse(text).ok());
             let (Some(client), Ok(record)) = (client, record::decode_device(value)) else {
@@ -344,7 +344,7 @@ impl Sessions {
                 && fleet.lookup_session(&client) == SessionLookup::Session;
             if should_adopt {
                 let term = self.loaded_term(shard);
-                let floor = self.durable.floor(shard);
+                let floor = self.durable.sequence_floor(shard);
                 let epoch = SessionEpoch::default();
                 mailboxes.insert(Arc::new(Mailbox::durable(
                     client,
@@ -357,7 +357,7 @@ impl Sessions {
         }
     }
 
-    fn each_row(
+    fn for_each_row(
         &self,
         shard: ShardId,
         table: Table,
@@ -366,7 +366,7 @@ impl Sessions {
     ) -> bool {
         let mut after: Option<Vec<u8>> = None;
         loop {
-            let page = self.page_of(shard, table, after.as_deref());
+            let page = self.scan_table_page(shard, table, after.as_deref());
             let page = match page {
                 Ok(page) => page,
                 Err(error) => {
@@ -390,7 +390,7 @@ impl Sessions {
         }
     }
 
-    fn page_of(
+    fn scan_table_page(
         &self,
         shard: ShardId,
         table: Table,

@@ -160,10 +160,10 @@ impl Sessions {
         let (leftovers, dropped): (Vec<Leftover>, Vec<_>) =
             leftovers.partition(|leftover| self.leftovers.add(leftover));
         metrics::dropped(DropReason::QueueFull, dropped.len());
-        let lenders = dropped
+        let backups = dropped
             .into_iter()
             .filter_map(|leftover| leftover.delivery.share?.backup);
-        self.routing.release_backups(lenders.collect());
+        self.routing.release_backups(backups.collect());
 
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             metrics::dropped(DropReason::ConnectionEnded, leftovers.len());
@@ -275,10 +275,10 @@ impl Sessions {
             return; // the next owner of the shard finds them
         }
 
-        let cleared = start(Box::pin(async move { Outcome::from(receipt.await) }));
+        let cleanup = start(Box::pin(async move { Outcome::from(receipt.await) }));
         let (completer, ticket) = Ticket::pair();
         self.cleanups
-            .add(mailbox.client(), cleared.and(Pending::Waiting(ticket)));
+            .add(mailbox.client(), cleanup.and(Pending::Waiting(ticket)));
 
         self.leftovers.hold_row(mailbox.client());
         let sessions = Arc::clone(self);
@@ -297,7 +297,7 @@ impl Sessions {
         let mut pending = Pending::Ready(Outcome::Done);
         let shard = mailbox.shard();
         let prefix = rows::prefix(mailbox.client());
-        let mut after = rows::queue_key(mailbox.client(), rows.base);
+        let mut after = rows::queue_key(mailbox.client(), rows.base_sequence);
 
         loop {
             let page = self
@@ -320,12 +320,12 @@ impl Sessions {
                 else {
                     continue;
                 };
-                if sequence >= rows.next || rows.unsettled.contains(&sequence) {
+                if sequence >= rows.next_sequence || rows.unsettled.contains(&sequence) {
                     continue; // The row belongs to the next session, or is handled when it commits.
                 }
 
                 let delivery = rows::decode_queued(sequence, &value).ok();
-                let was_sent = sequence <= rows.sent;
+                let was_sent = sequence <= rows.highest_sent;
                 let is_reassignable = |queued: &Delivery| {
                     queued.share.is_some()
                         && !queued.released
@@ -417,10 +417,10 @@ async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) 
 
             if outcome.is_some() {
                 sessions.leftovers.remove(&leftover);
-                let lender = leftover.delivery.share.and_then(|share| share.backup);
+                let backup = leftover.delivery.share.and_then(|share| share.backup);
                 sessions
                     .routing
-                    .release_backups(lender.into_iter().collect());
+                    .release_backups(backup.into_iter().collect());
                 break;
             }
 

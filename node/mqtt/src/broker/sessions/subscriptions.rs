@@ -26,7 +26,7 @@ pub(crate) struct NewSubscription {
     pub(crate) filter: Filter,
     pub(crate) options: Options,
     /// Retained messages are due even if the subscription was there already (retain handling 0).
-    pub(crate) retained_if_known: bool,
+    pub(crate) retained_if_existing: bool,
     /// Retained messages are due if the subscription is new (retain handling 0 and 1).
     pub(crate) retained_if_new: bool,
 }
@@ -63,7 +63,7 @@ impl Sessions {
                 self.routing
                     .add_subscription(&subscription.filter, mailbox, subscription.options);
 
-                let wants_retained = subscription.retained_if_known
+                let wants_retained = subscription.retained_if_existing
                     || previous.is_none() && subscription.retained_if_new;
                 if wants_retained && may_match_retained(subscription.filter.pattern()) {
                     let backfill = state.backfill.get_or_insert_default();

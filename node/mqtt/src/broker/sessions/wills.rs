@@ -94,7 +94,7 @@ impl Sessions {
         let mut policy_lookup =
             policy_resolver.filter(|_| wills.peek().is_some())?(client, session);
         if let Some(policy) = (&mut policy_lookup).now_or_never() {
-            self.forbid(client, policy.as_deref(), wills);
+            self.record_forbidden_wills(client, policy.as_deref(), wills);
             return None;
         }
 
@@ -104,12 +104,12 @@ impl Sessions {
         Some(Box::pin(async move {
             let policy = policy_lookup.await;
             let wills = wills.iter().map(|(epoch, will)| (*epoch, will));
-            sessions.forbid(&client, policy.as_deref(), wills);
+            sessions.record_forbidden_wills(&client, policy.as_deref(), wills);
         }))
     }
 
     /// Records the wills that the policy denies.
-    fn forbid<'a>(
+    fn record_forbidden_wills<'a>(
         &self,
         client: &ClientId,
         policy: Option<&Compiled>,
@@ -147,7 +147,7 @@ impl Sessions {
         drop(forbidden);
 
         if is_forbidden {
-            metrics::refused("will");
+            metrics::count_denied("will");
             tracing::warn!(client = %author, topic = will.topic, "a stored will is not published: the policy denies it");
         }
         is_forbidden

@@ -87,7 +87,7 @@ pub(super) async fn connect_with_socket(
     let (input, output) = tokio::io::split(server);
     let peer = Peer {
         address: ([127, 0, 0, 1], 1).into(),
-        target: None,
+        server_address: None,
         listener: ListenerId::new("test"),
         transport: Transport::Tcp,
         certificates: None,

@@ -333,17 +333,17 @@ async fn an_interleaved_attach_attempt_is_retried() {
     let epoch = view.expect("connected").epoch;
     let attempt = |generation| {
         SessionRequest::Attach(Box::new(Attach {
-            speaker: ConnectionRef {
+            connection: ConnectionRef {
                 client: client.clone(),
                 epoch,
             },
             generation,
             boot: Boot(1),
-            fresh: false,
+            is_fresh: false,
             window: 10,
             unacknowledged: vec![(1 << 32, Stage::Sent)],
-            highest: 1 << 32,
-            sent: None,
+            highest_pushed: 1 << 32,
+            sent_before: None,
         }))
     };
 

@@ -72,9 +72,9 @@ fn deliver(own: OwnTopicScope) -> Deliver {
     Deliver {
         id: ID,
         message: message(),
-        clean: true,
+        has_clean_sessions: true,
         shards: vec![ShardId(3)],
-        own,
+        own_topic: own,
         should_retry: false,
     }
 }
@@ -85,7 +85,7 @@ fn pick() -> Pick {
         message: message(),
         filter: "f".to_owned(),
         dest: SHARD,
-        absent_too: true,
+        includes_offline: true,
         should_retry: false,
     }
 }
@@ -122,7 +122,7 @@ fn route_requests() -> Vec<routes::RouteRequest> {
             shards: vec![ShardId(3)],
             after: Some("t".to_owned()),
             limit: 9,
-            committed: true,
+            committed_only: true,
         }),
         routes::RouteRequest::Returned(vec![ID]),
         routes::RouteRequest::RetainFrom {
@@ -137,14 +137,14 @@ fn session_requests() -> Vec<home::SessionRequest> {
     let packet = NonZeroU16::MIN;
     vec![
         home::SessionRequest::Attach(Box::new(Attach {
-            speaker: speaker(),
+            connection: speaker(),
             generation: 1,
             boot: Boot(2),
-            fresh: true,
+            is_fresh: true,
             window: 300,
             unacknowledged: vec![(4, Stage::Sent), (5, Stage::Received), (6, Stage::Released)],
-            highest: 6,
-            sent: Some(5),
+            highest_pushed: 6,
+            sent_before: Some(5),
         })),
         home::SessionRequest::Received(speaker(), 4),
         home::SessionRequest::Remember(speaker(), packet),
@@ -157,13 +157,13 @@ fn session_requests() -> Vec<home::SessionRequest> {
                 no_local: true,
                 retain_as_published: false,
                 id: Some(NonZeroU32::MIN),
-                retained_if_known: false,
+                retained_if_existing: false,
                 retained_if_new: true,
             }],
         ),
         home::SessionRequest::Unsubscribe(speaker(), vec!["f".to_owned()]),
         home::SessionRequest::Hold(vec![ProxyProgress {
-            speaker: speaker(),
+            connection: speaker(),
             generation: 1,
             received: 4,
             acked: 3,
@@ -181,16 +181,16 @@ fn route_responses() -> Vec<routes::RouteResponse> {
         ],
     };
     vec![
-        routes::RouteResponse::Heard,
+        routes::RouteResponse::Acknowledged,
         routes::RouteResponse::Missed,
         delivered,
         routes::RouteResponse::Picked(Picked::Taken(DeliveryOutcome::Unavailable)),
         routes::RouteResponse::Picked(Picked::Nobody),
-        routes::RouteResponse::Kept(DeliveryOutcome::Done { matched: false }),
+        routes::RouteResponse::Retained(DeliveryOutcome::Done { matched: false }),
         routes::RouteResponse::RetainedPage(RetainedPage {
             messages: vec![Message::clone(&message())],
             next: Some("t".to_owned()),
-            refused: vec![ShardId(3)],
+            unserved_shards: vec![ShardId(3)],
         }),
     ]
 }
@@ -232,14 +232,14 @@ fn notices() -> Vec<PeerNotification> {
         released: true,
     };
     let push = Push {
-        speaker: speaker(),
+        connection: speaker(),
         generation: 1,
-        before: 2,
-        sent: 3,
+        pushed_before: 2,
+        sent_before: 3,
         items: vec![item],
     };
     let acked = Acked {
-        speaker: speaker(),
+        connection: speaker(),
         generation: 1,
         sequences: vec![4],
     };
@@ -370,7 +370,7 @@ fn routing_and_digest_messages_of_release_0_4_keep_their_bytes() {
     };
     let relay = routes::Relay {
         client: client(),
-        except: vec![NodeId(2)],
+        excluded_gateways: vec![NodeId(2)],
     };
     let mut digest = home::ProgressDigest::default();
     digest.toggle(32, 2, 1);

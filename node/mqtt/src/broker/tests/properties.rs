@@ -190,7 +190,7 @@ async fn thousands_of_filters_come_in_one_packet_and_go_in_another() {
     let all = Unsubscribe {
         packet_id: NonZeroU16::MIN,
         filters: filters.iter().map(|&filter| filter.to_owned()).collect(),
-        user: Vec::new(),
+        user_properties: Vec::new(),
     };
     client.send(Packet::Unsubscribe(Box::new(all)));
     assert_eq!(world.broker.totals().subscriptions, 0);

@@ -32,7 +32,7 @@ async fn start() -> Node {
     let node = Node::with_config(config, MemoryLedger::new(1), Arc::default(), Boot(1)).await;
     node.broker.start_maintenance();
     let fleet = node.router.local().clone();
-    fleet.adopt_rollouts(Arc::default());
+    fleet.set_rollouts(Arc::default());
     tokio::spawn(async move { fleet.run_executions().await });
     node
 }
@@ -79,9 +79,9 @@ async fn invoke(node: &Node, command: &str) {
     let invocation = Box::new(Invocation {
         command: Catalog::default().command(&name, None),
         delivery: Delivery::UntilAnswered,
-        expires: Duration::from_hours(1),
+        start_timeout: Duration::from_hours(1),
         timeout: None,
-        by: String::new(),
+        sender: String::new(),
         annotations: String::new(),
     });
     let request = execution::Request::Invoke(name, invocation);

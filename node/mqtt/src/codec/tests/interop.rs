@@ -42,7 +42,7 @@ fn ack_properties() -> AckProperties {
     let user = vec![("k".to_owned(), "v".to_owned())];
     AckProperties {
         reason_string: Some("why".to_owned()),
-        user,
+        user_properties: user,
     }
 }
 
@@ -57,7 +57,7 @@ fn connack_encodes_all_properties() {
         assigned_client_id: Some("auto-1".to_owned()),
         topic_alias_maximum: 8,
         reason_string: Some("hello".to_owned()),
-        user: vec![("k".to_owned(), "v".to_owned())],
+        user_properties: vec![("k".to_owned(), "v".to_owned())],
         wildcard_available: false,
         subscription_ids_available: false,
         shared_available: false,

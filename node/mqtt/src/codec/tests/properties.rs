@@ -124,7 +124,7 @@ fn ack(codes: &'static [u8]) -> impl Strategy<Value = Ack> {
         .prop_map(|(packet_id, code, reason_string, user)| {
             let words = AckProperties {
                 reason_string,
-                user,
+                user_properties: user,
             };
             Ack {
                 packet_id,
@@ -195,7 +195,7 @@ fn connect() -> impl Strategy<Value = Connect> {
             request_problem_information: flags[2],
             authentication_method: method,
             authentication_data: data,
-            user,
+            user_properties: user,
         }
     })
 }
@@ -231,7 +231,7 @@ fn subscribe() -> impl Strategy<Value = Subscribe> {
             packet_id,
             subscription_id: subscription_id.and_then(NonZeroU32::new),
             filters,
-            user,
+            user_properties: user,
         })
 }
 
@@ -246,7 +246,7 @@ fn client_packet() -> impl Strategy<Value = Packet> {
         1 => ack(RELEASE).prop_map(Packet::PubComp),
         2 => subscribe().prop_map(|subscribe| Packet::Subscribe(Box::new(subscribe))),
         1 => (id(), vec(filter(), 1..4), user()).prop_map(|(packet_id, filters, user)| {
-            Packet::Unsubscribe(Box::new(Unsubscribe { packet_id, filters, user }))
+            Packet::Unsubscribe(Box::new(Unsubscribe { packet_id, filters, user_properties: user }))
         }),
         1 => Just(Packet::PingReq),
         1 => (any::<bool>(), option::of(any::<u32>()), option::of(text()), user()).prop_map(
@@ -257,7 +257,7 @@ fn client_packet() -> impl Strategy<Value = Packet> {
                     ReasonCode::NORMAL_DISCONNECTION
                 };
                 let words = Disconnect::new(reason);
-                Packet::Disconnect(Box::new(Disconnect { session_expiry, reason_string, user, ..words }))
+                Packet::Disconnect(Box::new(Disconnect { session_expiry, reason_string, user_properties: user, ..words }))
             },
         ),
         1 => (text(), option::of(bytes()), option::of(text()), user()).prop_map(
@@ -266,7 +266,7 @@ fn client_packet() -> impl Strategy<Value = Packet> {
                 method: Some(method),
                 data,
                 reason_string,
-                user,
+                user_properties: user,
             })),
         ),
         1 => connect().prop_map(|connect| Packet::Connect(Box::new(connect))),
@@ -288,7 +288,7 @@ fn to_v311(packet: Packet) -> Option<Packet> {
             connect.request_problem_information = true;
             connect.authentication_method = None;
             connect.authentication_data = None;
-            connect.user = Vec::new();
+            connect.user_properties = Vec::new();
             connect.will = connect.will.map(|will| Will {
                 delay: 0,
                 message_expiry: None,
@@ -307,7 +307,7 @@ fn to_v311(packet: Packet) -> Option<Packet> {
         Packet::PubComp(ack) => Packet::PubComp(bare(ack)),
         Packet::Subscribe(mut subscribe) => {
             subscribe.subscription_id = None;
-            subscribe.user = Vec::new();
+            subscribe.user_properties = Vec::new();
             for one in &mut subscribe.filters {
                 one.options = SubscribeOptions {
                     qos: one.options.qos,
@@ -317,7 +317,7 @@ fn to_v311(packet: Packet) -> Option<Packet> {
             Packet::Subscribe(subscribe)
         },
         Packet::Unsubscribe(mut unsubscribe) => {
-            unsubscribe.user = Vec::new();
+            unsubscribe.user_properties = Vec::new();
             Packet::Unsubscribe(unsubscribe)
         },
         Packet::Disconnect(_) => {

@@ -21,8 +21,8 @@ use crate::{
     limits::Limits,
     reason::ProtocolVersion,
     testing::{
-        TestAdmission, TestSession, accepted, connect, eventually, expect, mqtt_handshake, publish,
-        read_remaining,
+        TestAdmission, TestSession, accepted_connack, connect, eventually, expect, mqtt_handshake,
+        publish, read_remaining,
     },
 };
 
@@ -33,7 +33,7 @@ async fn input_may_be_split_at_any_byte() {
     bytes.extend(publish(ProtocolVersion::V5, 2, 0));
     bytes.extend_from_slice(&[0xC0, 0]);
     let answers = [
-        accepted(ProtocolVersion::V5),
+        accepted_connack(ProtocolVersion::V5),
         b"\x40\x02\0\x01",
         b"\x40\x02\0\x02",
         b"\xD0\0",
@@ -89,7 +89,7 @@ impl AsyncWrite for Counted {
 #[tokio::test(start_paused = true)]
 async fn responses_of_one_poll_share_one_write() {
     let admission = TestAdmission::default();
-    let edge = admission.edge(Limits::default());
+    let edge = admission.server_context(Limits::default());
     let (mut client, stream) = tokio::io::duplex(1 << 20);
     let writes = Arc::new(AtomicUsize::new(0));
     let _task = serve(
@@ -117,7 +117,7 @@ async fn responses_of_one_poll_share_one_write() {
 async fn a_flood_of_one_client_does_not_delay_another() {
     const FLOOD: usize = 20_000;
     let admission = TestAdmission::default();
-    let edge = admission.edge(Limits::default());
+    let edge = admission.server_context(Limits::default());
     let (mut loud, server) = tokio::io::duplex(1 << 20);
     let _loud_task = serve(&edge, server);
     let (mut calm, server) = tokio::io::duplex(1 << 20);
@@ -199,7 +199,7 @@ async fn large_packets_arrive_whole_and_leave_no_buffer() {
 #[tokio::test(start_paused = true)]
 async fn a_drain_sends_disconnect_to_every_client() {
     let admission = TestAdmission::default();
-    let edge = admission.edge(Limits::default());
+    let edge = admission.server_context(Limits::default());
     let mut clients = Vec::new();
     for _ in 0..20 {
         let (mut client, server) = tokio::io::duplex(1024);
@@ -211,7 +211,10 @@ async fn a_drain_sends_disconnect_to_every_client() {
     for mut client in clients {
         assert_eq!(read_remaining(&mut client).await, [0xE0, 2, 0x8B, 0]);
     }
-    eventually("all sessions closed", || admission.closed().len() == 20).await;
+    eventually("all sessions closed", || {
+        admission.close_causes().len() == 20
+    })
+    .await;
     assert_eq!(edge.open_connections(), 0);
 }
 

@@ -20,7 +20,7 @@ use crate::{
 async fn a_ping_overtakes_a_mass_disconnect_and_every_session_still_ends() {
     const LOST: usize = 600;
     let admission = TestAdmission::default();
-    let edge = admission.edge(Limits::default());
+    let edge = admission.server_context(Limits::default());
     let _listeners = Listeners::start(Vec::new(), &edge).unwrap();
     let mut clients = Vec::new();
     let mut tasks = Vec::new();
@@ -48,5 +48,5 @@ async fn a_ping_overtakes_a_mass_disconnect_and_every_session_still_ends() {
         .rev()
         .position(|event| matches!(event, Event::Packet(_)));
     assert!(closed_after_ping > Some(LOST / 2), "{closed_after_ping:?}");
-    assert_eq!(admission.closed(), [CloseCause::ConnectionLost; LOST]);
+    assert_eq!(admission.close_causes(), [CloseCause::ConnectionLost; LOST]);
 }

@@ -23,7 +23,7 @@ impl Stream for DuplexStream {}
 fn peer() -> Peer {
     Peer {
         address: SocketAddr::from(([127, 0, 0, 1], 1)),
-        target: None,
+        server_address: None,
         listener: ListenerId::new("test"),
         transport: Transport::Tcp,
         certificates: None,
@@ -38,7 +38,7 @@ fn serve<S: Stream>(edge: &Arc<ServerContext<TestAdmission>>, stream: S) -> Join
         .half_open
         .admit(Some(peer.address.ip()))
         .expect("below the limit");
-    let permit = Arc::clone(&edge.connections)
+    let permit = Arc::clone(&edge.connection_permits)
         .try_acquire_owned()
         .expect("below the limit");
     let opening = Box::pin(open(stream, peer, Arc::clone(edge), admitted));
@@ -59,7 +59,7 @@ fn served() -> Served {
 
 fn served_with(limits: Limits, buffer: usize) -> Served {
     let admission = TestAdmission::default();
-    let edge = admission.edge(limits);
+    let edge = admission.server_context(limits);
     let (client, server) = tokio::io::duplex(buffer);
     let task = serve(&edge, server);
     Served {

@@ -12,7 +12,7 @@ use crate::{
     close::CloseCause,
     limits::Limits,
     reason::{ProtocolVersion, ReasonCode},
-    testing::{Event, accepted, connect, expect, mqtt_handshake, read_remaining},
+    testing::{Event, accepted_connack, connect, expect, mqtt_handshake, read_remaining},
 };
 
 #[tokio::test(start_paused = true)]
@@ -123,7 +123,7 @@ async fn a_client_that_leaves_during_admission_was_never_connected() {
     served.client.write_all(&bytes).await.expect("open");
     drop(served.client);
     served.task.await.expect("no panic");
-    assert_eq!(served.admission.closed(), [CloseCause::Abandoned]);
+    assert_eq!(served.admission.close_causes(), [CloseCause::Abandoned]);
 }
 
 /// Some devices connect, publish, disconnect and close without reading any response.
@@ -142,7 +142,11 @@ async fn packets_sent_before_a_close_are_processed() {
             served.client.write_all(&bytes).await.expect("open");
             drop(served.client);
             served.task.await.expect("no panic");
-            assert_eq!(served.admission.closed(), [cause], "{packets} packets");
+            assert_eq!(
+                served.admission.close_causes(),
+                [cause],
+                "{packets} packets"
+            );
             let handled = packets + goodbye.len() / 2;
             assert_eq!(served.admission.packets(), handled);
         }
@@ -220,7 +224,7 @@ async fn packets_right_behind_connect_are_answered_in_order() {
     bytes.extend_from_slice(b"\x82\x07\0\x01\0\0\x01a\0\xC0\0");
     served.client.write_all(&bytes).await.expect("open");
     let answers = [
-        accepted(ProtocolVersion::V5),
+        accepted_connack(ProtocolVersion::V5),
         b"\x90\x04\0\x01\0\0",
         b"\xD0\0",
     ]

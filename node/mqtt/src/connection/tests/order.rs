@@ -70,7 +70,7 @@ async fn a_server_only_packet_closes_the_connection() {
             "{bytes:?}"
         );
         served.task.await.expect("no panic");
-        assert_eq!(served.admission.closed(), [cause]);
+        assert_eq!(served.admission.close_causes(), [cause]);
     }
 }
 
@@ -89,7 +89,7 @@ async fn before_version_5_the_connection_just_ends() {
         served.client.shutdown().await.expect("open");
         assert_eq!(read_remaining(&mut served.client).await, b"", "{bytes:?}");
         served.task.await.expect("no panic");
-        assert_eq!(served.admission.closed().len(), 1);
+        assert_eq!(served.admission.close_causes().len(), 1);
     }
 }
 
@@ -107,7 +107,10 @@ async fn buffered_responses_are_written_before_disconnect() {
         read_remaining(&mut served.client).await,
         b"\x40\x02\0\x07\xD0\0\xE0\x02\x81\0"
     );
-    assert_eq!(served.admission.closed(), [CloseCause::MalformedPacket]);
+    assert_eq!(
+        served.admission.close_causes(),
+        [CloseCause::MalformedPacket]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -143,7 +146,7 @@ async fn disconnect_reasons_map_to_close_causes() {
         served.client.shutdown().await.expect("open");
         assert_eq!(read_remaining(&mut served.client).await, b"");
         served.task.await.expect("no panic");
-        assert_eq!(served.admission.closed(), [cause]);
+        assert_eq!(served.admission.close_causes(), [cause]);
     }
 }
 
@@ -172,7 +175,7 @@ impl AsyncWrite for Watched {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if bytes.first() == Some(&0xE0) && self.admission.closed() == [CloseCause::Moved] {
+        if bytes.first() == Some(&0xE0) && self.admission.close_causes() == [CloseCause::Moved] {
             self.in_order.fetch_add(1, Ordering::Relaxed);
         }
         Pin::new(&mut self.stream).poll_write(cx, bytes)
@@ -192,7 +195,7 @@ impl AsyncWrite for Watched {
 #[tokio::test(start_paused = true)]
 async fn g6_the_session_closes_before_disconnect_is_sent() {
     let admission = TestAdmission::default();
-    let edge = admission.edge(Limits::default());
+    let edge = admission.server_context(Limits::default());
     let (mut client, stream) = tokio::io::duplex(1 << 20);
     let in_order = Arc::<AtomicUsize>::default();
     let watched = Watched {

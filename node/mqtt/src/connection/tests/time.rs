@@ -34,7 +34,10 @@ async fn silence_ends_a_connection_after_one_and_a_half_keep_alives() {
     let silence = start.elapsed();
     assert!(silence >= Duration::from_secs(15), "{silence:?}");
     assert!(silence < Duration::from_millis(15_100), "{silence:?}");
-    assert_eq!(served.admission.closed(), [CloseCause::KeepAliveTimeout]);
+    assert_eq!(
+        served.admission.close_causes(),
+        [CloseCause::KeepAliveTimeout]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,7 +55,10 @@ async fn trickled_bytes_do_not_reset_the_keep_alive() {
     }
     assert_eq!(read_remaining(&mut served.client).await, b"");
     assert!(start.elapsed() < Duration::from_secs(20));
-    assert_eq!(served.admission.closed(), [CloseCause::KeepAliveTimeout]);
+    assert_eq!(
+        served.admission.close_causes(),
+        [CloseCause::KeepAliveTimeout]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -64,7 +70,7 @@ async fn a_client_that_sends_a_large_packet_over_a_slow_link_is_alive() {
         sleep(Duration::from_secs(6)).await;
     }
     expect(&mut served.client, b"\x40\x02\0\x07").await;
-    assert!(served.admission.closed().is_empty());
+    assert!(served.admission.close_causes().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,7 +94,10 @@ async fn an_active_connection_closes_when_its_credentials_expire() {
         }
         assert_eq!(read_remaining(&mut served.client).await, expected);
         assert_eq!(start.elapsed().as_secs(), 25);
-        assert_eq!(served.admission.closed(), [CloseCause::CredentialsExpired]);
+        assert_eq!(
+            served.admission.close_causes(),
+            [CloseCause::CredentialsExpired]
+        );
     }
 }
 
@@ -136,7 +145,7 @@ async fn a_client_that_does_not_read_is_cut_after_the_stall_limit() {
     served.task.await.expect("no panic");
     let stalled = start.elapsed();
     assert!((20..=22).contains(&stalled.as_secs()), "{stalled:?}");
-    assert_eq!(served.admission.closed(), [CloseCause::WriteStalled]);
+    assert_eq!(served.admission.close_causes(), [CloseCause::WriteStalled]);
     // Only one poll's worth of output was buffered.
     let left = served.admission.change(|script| script.deliveries.len());
     assert!(left >= 90, "{left}");
@@ -153,7 +162,7 @@ async fn a_client_of_file_streams_has_time_to_read_the_largest_response() {
     });
     served.task.await.expect("no panic");
     assert!((320..=322).contains(&start.elapsed().as_secs()));
-    assert_eq!(served.admission.closed(), [CloseCause::WriteStalled]);
+    assert_eq!(served.admission.close_causes(), [CloseCause::WriteStalled]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,7 +176,7 @@ async fn the_session_can_end_a_connection_that_is_stalled() {
     served
         .admission
         .change(|script| script.pending_close = Some(close));
-    crate::testing::eventually("closed", || !served.admission.closed().is_empty()).await;
+    crate::testing::eventually("closed", || !served.admission.close_causes().is_empty()).await;
     assert!(
         start.elapsed() < Duration::from_millis(100),
         "the session does not wait"
@@ -177,7 +186,7 @@ async fn the_session_can_end_a_connection_that_is_stalled() {
         start.elapsed() < Duration::from_secs(3),
         "nor does the socket for long"
     );
-    assert_eq!(served.admission.closed(), [CloseCause::TakenOver]);
+    assert_eq!(served.admission.close_causes(), [CloseCause::TakenOver]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -188,7 +197,7 @@ async fn backpressure_suspends_the_keep_alive_timeout() {
     sleep(Duration::from_secs(1)).await;
     served.client.write_all(&[0xC0, 0]).await.expect("open");
     sleep(Duration::from_secs(100)).await;
-    assert!(served.admission.closed().is_empty());
+    assert!(served.admission.close_causes().is_empty());
     served.admission.change(|script| script.is_busy = false);
     expect(&mut served.client, &[0xD0, 0]).await;
 }
@@ -208,7 +217,10 @@ async fn a_connection_closes_when_its_credentials_are_distrusted() {
     served.task.await.expect("no panic");
     let goodbye = read_remaining(&mut served.client).await;
     assert_eq!((goodbye[0], goodbye[2]), (0xE0, 0x87));
-    assert_eq!(served.admission.closed(), [CloseCause::CredentialsExpired]);
+    assert_eq!(
+        served.admission.close_causes(),
+        [CloseCause::CredentialsExpired]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,5 +238,8 @@ async fn a_single_connection_can_be_reauthorized() {
     expect(&mut served.client, &[0xD0, 0]).await;
     served.admission.change(summon);
     served.task.await.expect("no panic");
-    assert_eq!(served.admission.closed(), [CloseCause::CredentialsExpired]);
+    assert_eq!(
+        served.admission.close_causes(),
+        [CloseCause::CredentialsExpired]
+    );
 }

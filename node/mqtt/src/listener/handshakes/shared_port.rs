@@ -45,7 +45,7 @@ impl<G: Admission> PendingConnection<G> {
                 ));
             },
             Ok(Ok([]) | Err(_)) => {
-                return self.refused(Refusal::Abandoned, &"before its first request");
+                return self.reject_connection(Refusal::Abandoned, &"before its first request");
             },
             Ok(Ok(first_bytes)) if first_bytes.starts_with(UPGRADE) => {
                 self.transport = Transport::Wss;
@@ -68,10 +68,10 @@ impl<G: Admission> PendingConnection<G> {
             {
                 Ok(Ok(slot)) => slot.send((stream, self.address)),
                 Ok(Err(_)) | Err(_) => {
-                    return self.refused(Refusal::Busy, &"too many HTTPS connections");
+                    return self.reject_connection(Refusal::Busy, &"too many HTTPS connections");
                 },
             },
-            Err(elapsed) => return self.refused(Refusal::Timeout, &elapsed),
+            Err(elapsed) => return self.reject_connection(Refusal::Timeout, &elapsed),
         }
         Some(())
     }

@@ -32,7 +32,7 @@ fn run(wire: TransportConfig, proxy_protocol: bool, limits: Limits) -> Running {
 
 fn run_as(config: ListenerConfig, limits: Limits) -> Running {
     let admission = TestAdmission::default();
-    let edge = admission.edge(limits);
+    let edge = admission.server_context(limits);
     let listeners = Listeners::start(vec![config], &edge).expect("a free port");
     let address = listeners.address("test").expect("it was started");
     Running {

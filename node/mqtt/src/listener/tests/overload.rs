@@ -10,7 +10,7 @@ use crate::{
     close::CloseCause,
     limits::Limits,
     reason::ProtocolVersion::V311,
-    testing::{accepted, connect, eventually, expect, mqtt_handshake, read_remaining},
+    testing::{accepted_connack, connect, eventually, expect, mqtt_handshake, read_remaining},
 };
 
 async fn send_connect(running: &Running) -> TcpStream {
@@ -35,12 +35,12 @@ async fn f22_a_congested_node_queues_sockets_and_serves_the_newest_first() {
     })
     .await;
 
-    expect(&mut send_connect(&running).await, accepted(V311)).await;
+    expect(&mut send_connect(&running).await, accepted_connack(V311)).await;
     assert!(admission.change(|script| script.peers.len()) < queued.len());
 
     admission.change(|script| script.has_backlog = false);
     for stream in &mut queued {
-        expect(stream, accepted(V311)).await;
+        expect(stream, accepted_connack(V311)).await;
     }
 }
 
@@ -58,7 +58,7 @@ async fn a_client_that_has_left_is_not_authenticated_unless_it_sent_more_packets
     eventually("the DISCONNECT is handled", || {
         running
             .admission
-            .closed()
+            .close_causes()
             .contains(&CloseCause::ClientDisconnect)
     })
     .await;
@@ -80,7 +80,7 @@ async fn a_waiting_connect_learns_that_its_client_has_left() {
     drop(stream);
 
     eventually("the connect ends", || {
-        running.admission.closed() == [CloseCause::Abandoned]
+        running.admission.close_causes() == [CloseCause::Abandoned]
     })
     .await;
 }

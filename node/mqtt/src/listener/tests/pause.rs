@@ -15,7 +15,7 @@ use crate::{
     close::CloseCause,
     limits::Limits,
     reason::ProtocolVersion::V311,
-    testing::{accepted, connect, eventually, mqtt_handshake},
+    testing::{accepted_connack, connect, eventually, mqtt_handshake},
     transport::{
         tls::{ApplicationProtocol, ClientCertificates},
         websocket::Origins,
@@ -54,7 +54,7 @@ fn only_silent_clients_time_out_during_a_pause() {
                 .send(Message::binary(connect(V311, 60)))
                 .await
                 .unwrap();
-            expect(&mut client, accepted(V311)).await;
+            expect(&mut client, accepted_connack(V311)).await;
             clients.push(client);
         }
         let _silent = clients.pop();
@@ -65,8 +65,11 @@ fn only_silent_clients_time_out_during_a_pause() {
         for client in &mut clients {
             expect(client, &[0xD0, 0]).await;
         }
-        eventually("closed", || !running.admission.closed().is_empty()).await;
-        assert_eq!(running.admission.closed(), [CloseCause::KeepAliveTimeout]);
+        eventually("closed", || !running.admission.close_causes().is_empty()).await;
+        assert_eq!(
+            running.admission.close_causes(),
+            [CloseCause::KeepAliveTimeout]
+        );
     });
 }
 
@@ -92,7 +95,7 @@ fn clients_that_read_during_a_pause_are_not_stalled() {
         pause_node().await;
         for (running, client, unread) in &mut clients {
             client.read_exact(&mut buffer[..*unread]).await.unwrap();
-            assert_eq!(running.admission.closed(), []);
+            assert_eq!(running.admission.close_causes(), []);
         }
     });
 }

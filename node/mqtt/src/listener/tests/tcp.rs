@@ -42,7 +42,7 @@ async fn a_client_is_served_and_its_address_known() {
         ("test", Transport::Tcp)
     );
     drop(stream);
-    eventually("closed", || running.admission.closed().len() == 1).await;
+    eventually("closed", || running.admission.close_causes().len() == 1).await;
 }
 
 #[tokio::test]
@@ -201,7 +201,7 @@ async fn a_drain_stops_accepting_and_disconnects_within_its_window() {
         };
         assert_eq!(bytes, expected);
     }
-    assert_eq!(admission.closed().len(), 20);
+    assert_eq!(admission.close_causes().len(), 20);
     assert!(
         start.elapsed() >= Duration::from_millis(900),
         "spread over the window"
@@ -228,7 +228,7 @@ async fn a_port_in_use_is_named_and_nothing_is_accepted() {
         proxy_protocol: false,
         tls_record_bytes_max: None,
     };
-    let edge = TestAdmission::default().edge(Limits::default());
+    let edge = TestAdmission::default().server_context(Limits::default());
     let error = Listeners::start(vec![config(running.address)], &edge).expect_err("in use");
     assert_eq!(
         error.to_string(),

@@ -24,7 +24,7 @@ use crate::{
     limits::Limits,
     peer::Transport,
     reason::ProtocolVersion,
-    testing::{accepted, connect, eventually, publish},
+    testing::{accepted_connack, connect, eventually, publish},
     transport::{
         tls::{ApplicationProtocol, ClientCertificates},
         websocket::Origins,
@@ -99,7 +99,7 @@ async fn packets_may_be_cut_and_joined_by_messages() {
             .expect("open");
     }
     socket.send(Message::Ping("x".into())).await.expect("open");
-    expect(&mut socket, accepted(ProtocolVersion::V5)).await;
+    expect(&mut socket, accepted_connack(ProtocolVersion::V5)).await;
     expect(&mut socket, b"\x40\x02\0\x01\x40\x02\0\x02").await;
     running.admission.deliver(200_000);
     let mut delivered = 0;
@@ -111,7 +111,7 @@ async fn packets_may_be_cut_and_joined_by_messages() {
     let peer = running.admission.change(|script| script.peers[0].clone());
     assert_eq!(peer.transport, Transport::Ws);
     socket.close(None).await.expect("open");
-    eventually("closed", || running.admission.closed().len() == 1).await;
+    eventually("closed", || running.admission.close_causes().len() == 1).await;
 }
 
 #[tokio::test]
@@ -195,7 +195,7 @@ async fn a_message_may_hold_more_than_a_packet_may() {
         .await
         .expect("upgraded");
     let mut bytes = connect(ProtocolVersion::V5, 0);
-    let mut answers = accepted(ProtocolVersion::V5).to_vec();
+    let mut answers = accepted_connack(ProtocolVersion::V5).to_vec();
     for id in 1..=400 {
         bytes.extend(publish(ProtocolVersion::V5, id, 900));
         answers.extend([0x40, 2]);
@@ -220,15 +220,18 @@ async fn a_websocket_close_is_not_a_lost_connection() {
         .send(Message::binary(connect_packet))
         .await
         .expect("open");
-    expect(&mut socket, accepted(ProtocolVersion::V311)).await;
+    expect(&mut socket, accepted_connack(ProtocolVersion::V311)).await;
 
     socket.close(None).await.expect("open");
     assert!(
         matches!(socket.next().await, Some(Ok(Message::Close(_)))),
         "the end is answered"
     );
-    eventually("closed", || !running.admission.closed().is_empty()).await;
-    assert_eq!(running.admission.closed(), [CloseCause::WebSocketClosed]);
+    eventually("closed", || !running.admission.close_causes().is_empty()).await;
+    assert_eq!(
+        running.admission.close_causes(),
+        [CloseCause::WebSocketClosed]
+    );
     let reason = Close::silent(CloseCause::WebSocketClosed).disconnect_reason();
     assert_eq!(reason, DisconnectReason::ClientInitiated);
 }
@@ -254,10 +257,13 @@ async fn text_and_oversize_packets_end_the_connection() {
             .send(Message::binary(connect(ProtocolVersion::V5, 0)))
             .await
             .expect("open");
-        expect(&mut socket, accepted(ProtocolVersion::V5)).await;
+        expect(&mut socket, accepted_connack(ProtocolVersion::V5)).await;
         socket.send(bad).await.expect("open");
         while let Some(Ok(_)) = socket.next().await {}
-        eventually("closed", || running.admission.closed().len() == index + 1).await;
+        eventually("closed", || {
+            running.admission.close_causes().len() == index + 1
+        })
+        .await;
     }
 }
 
@@ -300,7 +306,7 @@ async fn websocket_runs_over_tls_with_a_certificate() {
         .send(Message::binary(connect(ProtocolVersion::V311, 0)))
         .await
         .expect("open");
-    expect(&mut socket, accepted(ProtocolVersion::V311)).await;
+    expect(&mut socket, accepted_connack(ProtocolVersion::V311)).await;
     let peer = running.admission.change(|script| script.peers[0].clone());
     assert_eq!(peer.transport, Transport::Wss);
     assert!(peer.certificates.is_some());

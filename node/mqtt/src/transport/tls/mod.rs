@@ -118,14 +118,14 @@ const PAYLOAD_BYTES_MAX: usize = 16_384;
 #[derive(Clone)]
 pub struct TlsHandle {
     config: Arc<ArcSwap<ServerTls>>,
-    with_certificate: Option<Arc<ArcSwap<ServerTls>>>,
+    client_auth_config: Option<Arc<ArcSwap<ServerTls>>>,
 }
 
 impl TlsHandle {
     pub fn new(config: Arc<ServerTls>) -> Self {
         Self {
             config: Arc::new(ArcSwap::new(config)),
-            with_certificate: None,
+            client_auth_config: None,
         }
     }
 
@@ -133,7 +133,7 @@ impl TlsHandle {
     #[must_use]
     pub fn shared_with(self, other: Self) -> Self {
         Self {
-            with_certificate: Some(other.config),
+            client_auth_config: Some(other.config),
             ..self
         }
     }
@@ -146,7 +146,7 @@ impl TlsHandle {
                 .flatten()
                 .any(|name| ALPN_WITH_CERTIFICATE.contains(&name))
         };
-        self.with_certificate
+        self.client_auth_config
             .as_ref()
             .filter(|_| offers_certificate_alpn())
             .unwrap_or(&self.config)

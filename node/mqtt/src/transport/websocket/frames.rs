@@ -62,12 +62,12 @@ pub(super) struct FrameDecoder {
     control: Vec<u8>,
     /// The message continues in the next frame.
     is_unfinished: bool,
-    ended: Option<WebSocketEnd>,
+    end_reason: Option<WebSocketEnd>,
 }
 
 impl FrameDecoder {
     pub(super) const fn ended(&self) -> Option<WebSocketEnd> {
-        self.ended
+        self.end_reason
     }
 
     /// Unmasks the payloads in `bytes`, moves them to its start and returns their length. Appends
@@ -76,7 +76,7 @@ impl FrameDecoder {
         let mut offset = 0;
         let mut payload_len = 0;
         while let Some(rest) = bytes.get_mut(offset..).filter(|rest| !rest.is_empty()) {
-            if self.ended.is_some() {
+            if self.end_reason.is_some() {
                 break;
             }
             let Some(frame) = &mut self.frame else {
@@ -183,7 +183,7 @@ impl FrameDecoder {
                 put_frame(responses, opcode::PONG, &control);
             },
             opcode::CLOSE => {
-                self.ended = Some(WebSocketEnd::ByClient);
+                self.end_reason = Some(WebSocketEnd::ByClient);
                 // Echo the status code but not the reason.
                 put_frame(
                     responses,
@@ -196,7 +196,7 @@ impl FrameDecoder {
     }
 
     fn end(&mut self, reason: WebSocketEnd, responses: &mut BytesMut) {
-        self.ended = Some(reason);
+        self.end_reason = Some(reason);
         let status = match reason {
             WebSocketEnd::ByClient => status::NORMAL,
             WebSocketEnd::Text => status::UNSUPPORTED,

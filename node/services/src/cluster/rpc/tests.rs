@@ -104,7 +104,10 @@ fn request_encoding_is_stable() {
             "0603",
         ),
         (
-            NodeRequest::ReadSnapshot(ReadSnapshot { ticket, offset }),
+            NodeRequest::ReadSnapshot(ReadSnapshot {
+                snapshot_id: ticket,
+                offset,
+            }),
             "070102",
         ),
         (NodeRequest::PollFeed(PollFeed { from }), "080104"),
@@ -129,15 +132,15 @@ fn report() -> NodeReport {
         term: Some(Term(4)),
         applied: 5,
         last_log: None,
-        damage: Some("d".to_owned()),
+        quarantine_reason: Some("d".to_owned()),
         members: Some((vec![NodeId(1)], Vec::new())),
     };
     NodeReport {
         version: "v".to_owned(),
         started_at: NOW,
         connections: 7,
-        copies: vec![copy],
-        ailments: vec!["a".to_owned()],
+        replicas: vec![copy],
+        problems: vec!["a".to_owned()],
     }
 }
 
@@ -151,8 +154,8 @@ fn client_view() -> ClientView {
         address: ([10, 0, 0, 1], 9).into(),
         listener: "t".to_owned(),
         principal: "p".to_owned(),
-        since: NOW,
-        target: None,
+        connected_at: NOW,
+        server_address: None,
         kind: None,
     };
     ClientView {
@@ -184,7 +187,7 @@ fn response_encoding_is_stable() {
         is_last: true,
     };
     let cut = SnapshotHandle {
-        ticket: 1,
+        snapshot_id: 1,
         index: 300,
     };
     for (answer, golden) in [
@@ -223,7 +226,7 @@ fn diagnostics_encoding_is_stable() {
     };
     let recording = TraceSettings {
         started_at: NOW,
-        until: NOW,
+        ends_at: NOW,
         has_payloads: true,
     };
     for (request, golden) in [
@@ -262,7 +265,7 @@ fn diagnostics_encoding_is_stable() {
     for (response, golden) in [
         (
             DiagnosticsResponse::Trace(Some(NodeTrace {
-                recording,
+                settings: recording,
                 entries,
                 overwritten: 4,
             })),
@@ -430,7 +433,7 @@ fn history_response_encoding_is_stable() {
             metric: "t".into(),
             value: 0.0,
         }],
-        cut: None,
+        truncated_at: None,
         buckets: vec![Bucket {
             device: 1,
             at,
@@ -446,14 +449,14 @@ fn history_response_encoding_is_stable() {
         outages: [(
             at,
             Outage {
-                went: 1,
-                came: 2,
+                went_offline: 1,
+                came_back: 2,
                 deleted: 3,
             },
         )]
         .into(),
         is_damaged: true,
-        exceeded: Some(umbel_history::LimitExceeded::Time),
+        exceeded_limit: Some(umbel_history::LimitExceeded::Time),
     };
     let zero = "00".repeat(8);
     let golden = format!(
@@ -472,9 +475,12 @@ fn media_encoding_is_stable() {
     let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
     let place = MediaLocation::Node(NodeId(3));
     let read = MediaRequest::Read(ReadMedia {
-        file: MediaFile { id, place },
+        file: MediaFile {
+            id,
+            location: place,
+        },
         offset: 4,
-        bytes: 5,
+        length: 5,
     });
     assert_encoding(&NodeRequest::Media(read), "1000010200030405");
     assert_encoding(
@@ -561,7 +567,7 @@ fn handover_encoding_is_stable() {
     );
     let accept = AcceptRecords {
         sink: "s".parse().expect("a name"),
-        created: 2,
+        creation_revision: 2,
         records: vec!["b".into()],
         are_dead_letters: true,
     };
@@ -571,8 +577,11 @@ fn handover_encoding_is_stable() {
     );
     let (id, place) = (FileId { at: NOW, nonce: 2 }, MediaLocation::Node(NodeId(3)));
     let file = Replacement {
-        event: 5,
-        old: MediaFile { id, place },
+        event_number: 5,
+        old_file: MediaFile {
+            id,
+            location: place,
+        },
         attachments: [].into(),
     };
     let files = vec![(client().as_device().expect("a device ID"), file)];
@@ -702,7 +711,7 @@ fn the_scrub_request_keeps_its_encoding() {
 
     let request = ScrubNode {
         step: ScrubStep::Rewrite,
-        applied: [(2, 3)].into(),
+        applied_indexes: [(2, 3)].into(),
         cutoff: Timestamp::from_millis(5),
     };
     assert_encoding(&NodeRequest::Scrub(request), "230101020305");

@@ -89,7 +89,8 @@ impl ClusterObservation {
             for voters in [&quorum.voters, &quorum.next_voters] {
                 let mut remaining = voters & &quorum.healthy;
                 remaining.remove(&node);
-                if voters.contains(&node) && self.largest_following(&remaining) * 2 <= voters.len()
+                if voters.contains(&node)
+                    && self.max_reachable_count(&remaining) * 2 <= voters.len()
                 {
                     groups.insert(quorum.shard);
                     unhealthy.extend(
@@ -163,10 +164,11 @@ impl ClusterObservation {
     /// Explains why a drain could not finish: the node would lose its clients, but keep the groups
     /// whose other replicas are cut from each other.
     pub(crate) fn drain_blocker(&self, node: NodeId) -> Option<String> {
-        let is_connected = |nodes: &BTreeSet<NodeId>| self.largest_following(nodes) == nodes.len();
+        let is_connected =
+            |nodes: &BTreeSet<NodeId>| self.max_reachable_count(nodes) == nodes.len();
         let mut groups = BTreeSet::new();
-        for (&shard, row) in &self.map.shards {
-            let mut candidates = row.voters();
+        for (&shard, assignment) in &self.map.shards {
+            let mut candidates = assignment.voters();
             candidates.retain(|id| self.map.nodes.get(id).is_some_and(Node::is_active));
             let was_connected = is_connected(&candidates);
             candidates.remove(&node);
@@ -189,7 +191,7 @@ impl ClusterObservation {
     }
 
     /// Returns how many of the nodes one of them reaches, including itself.
-    fn largest_following(&self, nodes: &BTreeSet<NodeId>) -> usize {
+    fn max_reachable_count(&self, nodes: &BTreeSet<NodeId>) -> usize {
         let reachable_count = |leader: &NodeId| {
             nodes
                 .iter()
@@ -290,7 +292,7 @@ impl ClusterObservation {
             self.map
                 .departures
                 .get(node)
-                .is_some_and(|departure| departure.at <= local_node.admitted_at)
+                .is_some_and(|departure| departure.removed_at <= local_node.admitted_at)
         };
 
         let is_missing = |quorum: &&Quorum| {

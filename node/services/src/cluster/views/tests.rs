@@ -55,7 +55,7 @@ fn report(node: u64) -> NodeReport {
         term: owns.then_some(Term(7)),
         applied: 10,
         last_log: Some(10),
-        damage: None,
+        quarantine_reason: None,
         members: Some((voters.clone(), Vec::new())),
     };
     let shards = SHARDS.map(ShardId).into_iter().chain([ShardId::META]);
@@ -63,8 +63,8 @@ fn report(node: u64) -> NodeReport {
         version: "0".to_owned(),
         started_at: Timestamp::from_millis(1),
         connections: 5,
-        copies: shards.map(copy).collect(),
-        ailments: Vec::new(),
+        replicas: shards.map(copy).collect(),
+        problems: Vec::new(),
     }
 }
 
@@ -113,7 +113,7 @@ impl Fixture {
 
     fn copy(&mut self, node: u64, shard: u16) -> &mut ReplicaReport {
         let report = self.reports.get_mut(&NodeId(node)).expect("a report");
-        let mut copies = report.copies.iter_mut();
+        let mut copies = report.replicas.iter_mut();
         copies
             .find(|copy| copy.shard == ShardId(shard))
             .expect("a replica")
@@ -204,7 +204,7 @@ fn election_is_distinguished_from_quorum_loss() {
 #[test]
 fn damage_and_lag_are_named() {
     let mut scene = Fixture::healthy();
-    scene.copy(2, 1).damage = Some("a row is damaged".to_owned());
+    scene.copy(2, 1).quarantine_reason = Some("a row is damaged".to_owned());
     scene.copy(1, 0).last_log = Some(5000);
     let world = scene.world();
     let node = &world.nodes()[1];
@@ -246,7 +246,7 @@ fn a_node_is_drained_when_the_cluster_says_so_and_not_when_it_is_silent() {
             if is_silent {
                 scene = scene.without(3, Reachability::Unreachable);
             } else {
-                scene.copy(3, 0).damage = Some("a row is damaged".to_owned());
+                scene.copy(3, 0).quarantine_reason = Some("a row is damaged".to_owned());
             }
             let node = &scene.world().nodes()[2];
             assert_eq!(node.drained, drained, "{stage} {is_silent}");
@@ -285,12 +285,12 @@ fn node_without_a_meta_leader_is_degraded() {
 fn shard_rejects_writes_when_a_quorum_of_disks_is_full() {
     let mut fixture = Fixture::healthy();
     let full_disk = umbel_cluster::Health {
-        full: true,
+        is_disk_full: true,
         ..Default::default()
     };
     for (node, expected) in [(2, "if it loses another one"), (3, "it rejects writes: ")] {
         let report = fixture.reports.get_mut(&NodeId(node)).expect("a report");
-        report.ailments = report::describe_disk_problems(full_disk);
+        report.problems = report::describe_disk_problems(full_disk);
         let shard = &fixture.world().shards()[0];
         assert_eq!(shard.state, ShardState::Degraded);
         assert!(shard.why[0].contains(expected), "{:?}", shard.why);
@@ -432,7 +432,7 @@ fn the_last_ready_gateway_is_not_safe_to_stop() {
         partition: Some(Partition::CutFrom(NodeId(2))),
         ..LinkStatus::default()
     };
-    observation.reports.get_mut(&NodeId(3)).unwrap().ailments =
+    observation.reports.get_mut(&NodeId(3)).unwrap().problems =
         report::describe_cut_links(NodeId(3), &links);
     let nodes = observation.nodes();
     let reason = nodes[1].stop_blocked.as_ref().unwrap();

@@ -29,7 +29,8 @@ pub struct Index {
     pub(super) garbage: Vec<String>,
     /// The position in the erasure log up to which no file has erased records. Since 0.4.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) purged: Option<u64>,
+    #[serde(rename = "purged")]
+    pub(super) purged_position: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -41,7 +41,7 @@ impl Archive {
         }
     }
 
-    pub(super) fn purged(&self, origin: NodeId) -> u64 {
+    pub(super) fn purged_position(&self, origin: NodeId) -> u64 {
         self.purge_positions
             .lock()
             .get(&origin)

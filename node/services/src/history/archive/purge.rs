@@ -18,13 +18,13 @@ impl Archive {
         &self,
         name: &str,
         index: &mut Index,
-        local: &BTreeMap<String, ClosedFile>,
+        local_files: &BTreeMap<String, ClosedFile>,
         position: u64,
     ) -> Result<()> {
         let root = self.stores.config().folder.join("purge.tmp");
         remove_folder(&root).await?;
         for (key, file) in index.files.clone() {
-            if local.get(&key) != Some(&file.source) {
+            if local_files.get(&key) != Some(&file.source) {
                 let result = Box::pin(self.purge_file(name, index, &key, &file, &root)).await;
                 remove_folder(&root).await?;
                 result.with_context(|| format!("cannot purge {name}/{key}"))?;
@@ -34,7 +34,7 @@ impl Archive {
         for (key, file) in &index.files {
             index.garbage.extend(file.spare_keys(key));
         }
-        index.purged = Some(position);
+        index.purged_position = Some(position);
         self.bucket.commit(name, index).await
     }
 
@@ -59,7 +59,7 @@ impl Archive {
 
         let stores = Arc::clone(&self.stores);
         let root = root.to_owned();
-        let after = index.purged.unwrap_or(0);
+        let after = index.purged_position.unwrap_or(0);
         if spawn_blocking(move || stores.purge_copy(&root, &path, after)).await?? {
             let purged_file = fs::File::open(local_path).await?.into_std().await;
             self.bucket

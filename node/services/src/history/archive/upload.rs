@@ -112,41 +112,49 @@ impl Uploader {
 
         if has_files {
             // Read the position before the files.
-            let store = self.cluster.held_store(origin).await.map_err(Error::msg)?;
+            let store = self
+                .cluster
+                .local_store_of(origin)
+                .await
+                .map_err(Error::msg)?;
             let store = store.or_else(|| self.cluster.0.history.store.clone());
-            let purged = store.map_or(0, |store| store.purged());
-            let local = self.upload_changes(origin, &name, &mut index).await?;
-            if index.purged.unwrap_or(0) < purged {
-                Box::pin(self.archive.purge(&name, &mut index, &local, purged)).await?;
+            let purged_position = store.map_or(0, |store| store.purged());
+            let local_files = self.upload_changes(origin, &name, &mut index).await?;
+            if index.purged_position.unwrap_or(0) < purged_position {
+                Box::pin(
+                    self.archive
+                        .purge(&name, &mut index, &local_files, purged_position),
+                )
+                .await?;
             }
         }
 
         self.archive
             .purge_positions
             .lock()
-            .insert(origin, index.purged.unwrap_or(0));
+            .insert(origin, index.purged_position.unwrap_or(0));
         self.indexes.insert(origin, index);
         Ok(())
     }
 
     /// Purges all objects of an archive whose store is lost, or cannot purge or upload its files.
     async fn purge_without_store(&mut self, origin: NodeId, has_files: bool) -> Result<()> {
-        let last = self.full_purges.get(&origin);
-        if last.is_some_and(|last| last.ended_at.elapsed() < PURGE_INTERVAL) {
+        let last_purge = self.full_purges.get(&origin);
+        if last_purge.is_some_and(|last_purge| last_purge.ended_at.elapsed() < PURGE_INTERVAL) {
             return Ok(());
         }
 
-        let purged = last
+        let purged_position = last_purge
             .filter(|_| has_files)
-            .map_or(0, |last| last.position)
-            .max(self.archive.purged(origin));
+            .map_or(0, |last_purge| last_purge.position)
+            .max(self.archive.purged_position(origin));
         let now = self.cluster.0.clock.shared();
         let position = {
             let log = self.cluster.0.fleet.erasures().read();
-            let oldest = log.after(purged.max(log.progress().purged)).next();
+            let oldest = log.after(purged_position.max(log.progress().purged)).next();
             let is_late =
                 oldest.is_some_and(|oldest| now.since(oldest.recorded_at()) > STORE_PURGE_TIMEOUT);
-            if log.progress().recorded <= purged || (has_files && !is_late) {
+            if log.progress().recorded <= purged_position || (has_files && !is_late) {
                 return Ok(());
             }
             log.progress().recorded
@@ -166,7 +174,7 @@ impl Uploader {
         self.archive.bucket.commit(&name, &mut index).await?;
         // A store can still upload files with erased records, so its archive keeps its position.
         let new_position = if has_files {
-            index.purged.unwrap_or(0)
+            index.purged_position.unwrap_or(0)
         } else {
             position
         };

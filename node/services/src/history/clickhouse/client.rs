@@ -182,7 +182,7 @@ impl Client {
     }
 
     /// Describes the first demoted replica.
-    pub(super) fn demotion(&self) -> Option<String> {
+    pub(super) fn demotion_reason(&self) -> Option<String> {
         let index = self
             .replicas()
             .iter()
@@ -236,10 +236,17 @@ impl Client {
     /// Runs `sync` first on the same replica, which may have been outside the quorum of an insert.
     pub(super) async fn read(
         &self,
-        sync: &'static str,
+        sync_sql: &'static str,
         statement: &Statement,
     ) -> Result<Bytes, ClickHouseError> {
-        Box::pin(self.send(Payload::Read { sync, statement }, QUERY_TIMEOUT)).await
+        Box::pin(self.send(
+            Payload::Read {
+                sync: sync_sql,
+                statement,
+            },
+            QUERY_TIMEOUT,
+        ))
+        .await
     }
 
     pub(super) async fn insert(
@@ -361,7 +368,7 @@ impl Replica<'_> {
         timeout: Duration,
     ) -> Result<Bytes, ClickHouseError> {
         let mut response = Bytes::new();
-        for form in statement.forms(self.client.connection.is_replicated) {
+        for form in statement.multipart_bodies(self.client.connection.is_replicated) {
             response = self.post(None, form.into(), timeout).await?;
         }
         Ok(response)
@@ -370,7 +377,7 @@ impl Replica<'_> {
     /// `body` has the rows of `insert`, or else a form.
     async fn post(
         self,
-        insert: Option<&str>,
+        insert_sql: Option<&str>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, ClickHouseError> {
@@ -379,18 +386,18 @@ impl Replica<'_> {
             timeout: timeout + RESPONSE_MARGIN,
         };
         let started_at = Instant::now();
-        let request = self.request(insert, body.clone(), timeout)?;
+        let request = self.request(insert_sql, body.clone(), timeout)?;
         let mut response = Box::pin(self.client.http.call(request, limits)).await;
 
         // The server may have closed an idle connection.
         if response.is_err() && started_at.elapsed() < RESPONSE_MARGIN {
-            let request = self.request(insert, body, timeout)?;
+            let request = self.request(insert_sql, body, timeout)?;
             response = Box::pin(self.client.http.call(request, limits)).await;
         }
 
         let body = into_body(response.map_err(|error| ClickHouseError::Transport(error.detail))?)?;
         // Another web server, such as a login page, must not confirm an insert.
-        if insert.is_some() && !body.is_empty() {
+        if insert_sql.is_some() && !body.is_empty() {
             return Err(ClickHouseError::Malformed);
         }
         Ok(body)
@@ -398,7 +405,7 @@ impl Replica<'_> {
 
     fn request(
         self,
-        insert: Option<&str>,
+        insert_sql: Option<&str>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Request<Full<Bytes>>, ClickHouseError> {
@@ -412,14 +419,15 @@ impl Replica<'_> {
             .append_pair("async_insert", "0")
             .append_pair("max_execution_time", &timeout.as_secs().to_string())
             .extend_pairs(self.database.map(|name| ("database", name)))
-            .extend_pairs(insert.map(|sql| ("query", sql.trim())));
+            .extend_pairs(insert_sql.map(|sql| ("query", sql.trim())));
         if self.client.connection.is_replicated {
             query
                 .append_pair("insert_quorum", "auto")
                 .append_pair("insert_quorum_timeout", &timeout.as_millis().to_string());
         }
 
-        let content_type = insert.map_or(Statement::CONTENT_TYPE, |_| "application/octet-stream");
+        let content_type =
+            insert_sql.map_or(Statement::CONTENT_TYPE, |_| "application/octet-stream");
         Request::post(format!("{}/?{}", self.url, query.finish()))
             .header(AUTHORIZATION, &self.client.authorization)
             .header(CONTENT_TYPE, content_type)

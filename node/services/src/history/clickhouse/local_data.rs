@@ -125,14 +125,16 @@ impl Publisher {
         };
         let previous = LocalData::parse(stored.as_deref());
         let record = if backend.is_some() {
-            Some(self.describe(previous, has_backlog).await?)
+            Some(self.build_record(previous, has_backlog).await?)
         } else {
             None
         };
 
         if record != previous {
             let value = json!(record).to_string();
-            let swapped = kv.swap(&key, stored, value, KvStore::FOREVER).await?;
+            let swapped = kv
+                .compare_and_swap(&key, stored, value, KvStore::FOREVER)
+                .await?;
             if LocalData::parse(swapped.as_deref()) != record {
                 return Ok(Next::Scheduled);
             }
@@ -145,7 +147,7 @@ impl Publisher {
         Ok(record.map_or(Next::Stop, |_| Next::Scheduled))
     }
 
-    async fn describe(
+    async fn build_record(
         &self,
         previous: Option<LocalData>,
         has_backlog: bool,

@@ -104,11 +104,11 @@ pub(super) async fn begin_round(
 
     if let Some(statement) = maintenance.resume() {
         let response = replica.execute(&statement, BACKGROUND_TIMEOUT).await?;
-        let last = RowReader::new(&response)
+        let last_key = RowReader::new(&response)
             .text()
             .ok_or(ClickHouseError::Malformed)?;
-        if !last.is_empty() {
-            maintenance.complete_slice(last);
+        if !last_key.is_empty() {
+            maintenance.complete_slice(last_key);
         }
     }
     Ok(())

@@ -145,18 +145,18 @@ impl ClickHouse {
         let _permit = self.read_permits.acquire().await;
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let exceeded = |limit| QueryResult {
-            exceeded: Some(limit),
+            exceeded_limit: Some(limit),
             ..QueryResult::default()
         };
 
-        let sync = match query {
+        let sync_sql = match query {
             Query::Samples { .. } | Query::Series { .. } | Query::Devices { .. } => SYNC_REPORTS,
             Query::Timeline { .. } | Query::FirstChanges { .. } | Query::Outages { .. } => {
                 SYNC_TIMELINE
             },
         };
         // The caller of a listing splits the time range after `Size`.
-        let timed_out = if matches!(query, Query::Devices { .. }) {
+        let timeout_limit = if matches!(query, Query::Devices { .. }) {
             LimitExceeded::Size
         } else {
             LimitExceeded::Time
@@ -165,14 +165,14 @@ impl ClickHouse {
         let mut result = QueryResult::default();
         for step in ReadStep::plan(query) {
             if Instant::now() > deadline {
-                return Ok(exceeded(timed_out));
+                return Ok(exceeded(timeout_limit));
             }
-            let response = match self.client.read(sync, &step.statement()).await {
+            let response = match self.client.read(sync_sql, &step.statement()).await {
                 Err(ClickHouseError::TooLarge) => return Ok(exceeded(LimitExceeded::Size)),
                 Err(ClickHouseError::Server {
                     code: TIMEOUT_EXCEEDED,
                     ..
-                }) => return Ok(exceeded(timed_out)),
+                }) => return Ok(exceeded(timeout_limit)),
                 response => response?,
             };
 

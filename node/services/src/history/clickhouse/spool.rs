@@ -26,7 +26,7 @@ const READ_BYTES: u64 = 4 << 20;
 
 /// An unreadable spool may have rows.
 pub(in crate::history) fn has_undelivered_rows(folder: &Path) -> bool {
-    folder.exists() && !Spool::open(folder).is_ok_and(|spool| spool.waiting().0 == 0)
+    folder.exists() && !Spool::open(folder).is_ok_and(|spool| spool.backlog_size().0 == 0)
 }
 
 pub(super) struct RowSpool {
@@ -110,7 +110,7 @@ impl RowSpool {
 
     #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^52")]
     fn publish_state(&self, spool: &mut Spool) {
-        let (records, bytes) = spool.waiting();
+        let (records, bytes) = spool.backlog_size();
         self.has_backlog.store(records > 0, Ordering::Release);
         gauge!(SPOOL_BYTES).set(bytes as f64);
 

@@ -160,7 +160,7 @@ impl Writer {
         self.client
             .problem()
             .or_else(|| self.recent_failure())
-            .or_else(|| self.client.demotion())
+            .or_else(|| self.client.demotion_reason())
     }
 
     fn recent_failure(&self) -> Option<String> {

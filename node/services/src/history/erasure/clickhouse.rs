@@ -22,11 +22,11 @@ impl Erasures {
         if self.is_supported() {
             self.refresh().await?;
         }
-        self.publish_copy(clickhouse).await
+        self.publish_cached(clickhouse).await
     }
 
     /// Like [`Self::publish`], for the erasures that this node already knows.
-    pub(super) async fn publish_copy(&self, clickhouse: &ClickHouse) -> Result<()> {
+    pub(super) async fn publish_cached(&self, clickhouse: &ClickHouse) -> Result<()> {
         let after = self
             .published_position
             .load(SeqCst)
@@ -53,12 +53,20 @@ impl Erasures {
     }
 
     /// Deletes the cutoffs of the erasures up to position `expired`.
-    pub(super) async fn unpublish(&self, clickhouse: &ClickHouse, expired: u64) -> Result<()> {
+    pub(super) async fn unpublish(
+        &self,
+        clickhouse: &ClickHouse,
+        expired_position: u64,
+    ) -> Result<()> {
         let before = {
             let log = self.log();
-            let old = log.after(0).take_while(|erasure| erasure.number <= expired);
+            let old = log
+                .after(0)
+                .take_while(|erasure| erasure.number <= expired_position);
             let end = old.map(|erasure| erasure.cutoff.millis() + 1).max();
-            let kept_cutoffs = log.after(expired).map(|erasure| erasure.cutoff.millis());
+            let kept_cutoffs = log
+                .after(expired_position)
+                .map(|erasure| erasure.cutoff.millis());
             kept_cutoffs.fold(end.unwrap_or(0), u64::min)
         };
         let statement = Statement::new(erase::FORGET).number("before", before);
@@ -82,15 +90,15 @@ impl ClickHousePurge {
         clickhouse: &ClickHouse,
         after: u64,
     ) -> Result<u64> {
-        let recorded = erasures.log().progress().recorded;
-        erasures.publish_copy(clickhouse).await?;
+        let recorded_position = erasures.log().progress().recorded;
+        erasures.publish_cached(clickhouse).await?;
         let started_at = Instant::now();
         if Some(started_at) < self.next_check || is_mutating(clickhouse).await? {
             return Ok(0);
         }
 
-        let purged = erasures.log().progress().purged;
-        if after < purged {
+        let purged_position = erasures.log().progress().purged;
+        if after < purged_position {
             // A restored or newly configured database can lack the cutoffs of purged erasures.
             erasures.publish_after(clickhouse, after).await?;
         }
@@ -109,7 +117,9 @@ impl ClickHousePurge {
         let log = erasures.log();
         let mut unpurged = log.after(after);
         let first = unpurged.find(|erasure| pending.contains_key(erasure.device.as_str()));
-        Ok(first.map_or(recorded, |erasure| recorded.min(erasure.number - 1)))
+        Ok(first.map_or(recorded_position, |erasure| {
+            recorded_position.min(erasure.number - 1)
+        }))
     }
 }
 

@@ -234,7 +234,7 @@ impl Erasures {
         let Some(clickhouse) = self.cluster.0.history.clickhouse() else {
             return Ok(());
         };
-        let result = timeout(STEP_TIMEOUT, Box::pin(self.publish_copy(clickhouse))).await;
+        let result = timeout(STEP_TIMEOUT, Box::pin(self.publish_cached(clickhouse))).await;
         if matches!(result, Ok(Ok(()))) {
             return Ok(());
         }

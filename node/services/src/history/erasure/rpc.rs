@@ -46,11 +46,11 @@ impl NodeRpc for GetPurged {
         }
 
         history.disabled_stores.ensure_empty().await?;
-        let store = cluster.held_store(self.origin).await?;
+        let store = cluster.local_store_of(self.origin).await?;
         let store_position = store.map_or(u64::MAX, |store| store.purged());
         let archive = history.archive.as_ref();
         Ok(archive.map_or(store_position, |archive| {
-            store_position.min(archive.purged(self.origin))
+            store_position.min(archive.purged_position(self.origin))
         }))
     }
 }

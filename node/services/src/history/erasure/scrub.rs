@@ -33,7 +33,8 @@ const CHANGE_MARGIN: Duration = Duration::from_mins(1);
 pub(crate) struct ScrubNode {
     pub(crate) step: ScrubStep,
     /// The applied index of each shard's owner. A replica that reaches it has deleted the rows.
-    pub(crate) applied: BTreeMap<u16, u64>,
+    #[serde(rename = "applied")]
+    pub(crate) applied_indexes: BTreeMap<u16, u64>,
     /// Changes up to this time can hold erased data.
     pub(crate) cutoff: Timestamp,
 }
@@ -59,7 +60,7 @@ impl NodeRpc for ScrubNode {
 
 impl ScrubNode {
     async fn ensure_deleted(&self, cluster: &ClusterService, shard: ShardId) -> Result<(), String> {
-        let target = self.applied.get(&shard.0);
+        let target = self.applied_indexes.get(&shard.0);
         let target = target.ok_or_else(|| format!("shard {shard} has no owner"))?;
         let applied = cluster.0.shards.applied(shard);
         let mut applied = applied.ok_or_else(|| format!("shard {shard} has moved"))?;
@@ -164,7 +165,7 @@ impl Scrubber {
 
             let request = ScrubNode {
                 step,
-                applied: applied_by_owners(cluster).await,
+                applied_indexes: applied_by_owners(cluster).await,
                 cutoff: Timestamp::from_millis(progress.target) + self.margin(),
             };
             let response = cluster.call(node, request, NODE_TIMEOUT).await;

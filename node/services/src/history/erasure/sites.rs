@@ -235,7 +235,9 @@ impl Erasures {
         }
 
         let text = json!(cursor).to_string();
-        let stored = store.swap(&key, stored, text, KvStore::FOREVER).await?;
+        let stored = store
+            .compare_and_swap(&key, stored, text, KvStore::FOREVER)
+            .await?;
         let is_stored = SiteCursor::parse(stored.as_deref()) == cursor;
         is_stored.then_some(cursor).ok_or(Refused::Overloaded)
     }

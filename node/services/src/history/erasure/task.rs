@@ -91,30 +91,30 @@ impl Purger {
 
         let is_retry =
             self.outcome.is_err() && self.attempted_position == erasures.log().progress().recorded;
-        let due = if is_retry {
+        let due_at = if is_retry {
             self.next_retry
         } else {
             self.next_purge
         };
-        if Instant::now() >= due {
+        if Instant::now() >= due_at {
             self.outcome = self.purge_stores().await;
         }
 
         let mut outcome = self.outcome.clone().map_err(Error::msg);
         let progress = erasures.log().progress();
         if progress.purged < progress.recorded {
-            let checked = erasures
+            let empty_check = erasures
                 .cluster
                 .0
                 .history
                 .disabled_stores
                 .ensure_empty()
                 .await;
-            let checked = checked.map_err(Error::msg);
-            outcome = outcome.and(checked);
+            let empty_check = empty_check.map_err(Error::msg);
+            outcome = outcome.and(empty_check);
         }
         if erasures.fleet.local().owns_erasure_log() {
-            outcome = outcome.and(Box::pin(self.complete()).await);
+            outcome = outcome.and(Box::pin(self.advance_purged()).await);
             outcome = outcome.and(Box::pin(self.expire()).await);
         }
         outcome.map_err(|error| {
@@ -150,27 +150,28 @@ impl Purger {
         let cluster = &self.erasures.cluster;
         let map = cluster.0.control_plane.map();
         let progress = self.erasures.log().progress();
-        let recorded = progress.recorded;
+        let recorded_position = progress.recorded;
         let started_at = Instant::now();
         // Dropped with this future, so that a long purge does not delay a shutdown.
-        let running = Arc::new(());
+        let cancel_guard = Arc::new(());
 
         let mut outcome = Ok(());
         for origin in map.nodes.keys() {
-            let store = cluster.held_store(*origin).await?;
-            let Some(store) = store.filter(|store| store.purged() < recorded) else {
+            let store = cluster.local_store_of(*origin).await?;
+            let Some(store) = store.filter(|store| store.purged() < recorded_position) else {
                 continue;
             };
 
-            let running = Arc::downgrade(&running);
-            let result = spawn_blocking(move || store.purge(&|| running.strong_count() == 0)).await;
+            let cancel_guard = Arc::downgrade(&cancel_guard);
+            let result =
+                spawn_blocking(move || store.purge(&|| cancel_guard.strong_count() == 0)).await;
             let result = result.unwrap_or_else(|panic| Err(panic.into()));
             outcome = outcome.and(result);
 
-            self.attempted_position = recorded;
+            self.attempted_position = recorded_position;
             self.next_retry = end_of_pause(started_at, RETRY_PAUSE);
             // The check of old erasures after a start must not delay the next one.
-            if progress.purged < recorded {
+            if progress.purged < recorded_position {
                 self.next_purge = Instant::now() + PURGE_INTERVAL;
             }
         }
@@ -178,7 +179,7 @@ impl Purger {
     }
 
     /// Marks the erasures that all nodes and ClickHouse have purged.
-    async fn complete(&mut self) -> Result<()> {
+    async fn advance_purged(&mut self) -> Result<()> {
         let erasures = self.erasures.as_ref();
         let progress = erasures.log().progress();
         if progress.purged >= progress.recorded {
@@ -187,27 +188,29 @@ impl Purger {
 
         self.cleared_position =
             clear_devices(erasures, self.cleared_position.max(progress.purged)).await;
-        let mut purged = progress.recorded.min(self.cleared_position);
+        let mut purged_position = progress.recorded.min(self.cleared_position);
         let mut unfinished = BTreeSet::new();
-        unfinished.extend((purged < progress.recorded).then(|| "a device's shard".to_owned()));
+        unfinished
+            .extend((purged_position < progress.recorded).then(|| "a device's shard".to_owned()));
 
-        let redacted = Box::pin(self.audit.run(erasures)).await;
-        purged = purged.min(redacted);
-        unfinished.extend((redacted < progress.recorded).then(|| "the audit log".to_owned()));
+        let redacted_position = Box::pin(self.audit.run(erasures)).await;
+        purged_position = purged_position.min(redacted_position);
+        unfinished
+            .extend((redacted_position < progress.recorded).then(|| "the audit log".to_owned()));
 
         // The nodes come first, because their spools deliver to ClickHouse.
         for (node, position) in collect_positions(erasures).await {
-            purged = purged.min(position);
+            purged_position = purged_position.min(position);
             unfinished.extend((position < progress.recorded).then(|| format!("node {node}")));
         }
         if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
             let position =
                 Box::pin(self.clickhouse.run(erasures, clickhouse, progress.purged)).await?;
-            purged = purged.min(position);
+            purged_position = purged_position.min(position);
             unfinished.extend((position < progress.recorded).then(|| "ClickHouse".to_owned()));
         }
-        if purged > progress.purged {
-            return Ok(erasures.fleet.advance_erasures(purged, 0).await?);
+        if purged_position > progress.purged {
+            return Ok(erasures.fleet.advance_erasures(purged_position, 0).await?);
         }
 
         let now = erasures.cluster.0.clock.shared();
@@ -242,37 +245,37 @@ impl Purger {
         };
 
         let is_nearly_full = erasures.log().count() > ERASURES_MAX / 4 * 3;
-        let expired = if is_nearly_full {
+        let expired_position = if is_nearly_full {
             last_older_than(RETENTION_MIN)
         } else {
             last_older_than(RETENTION + EXPIRY_BATCH).and_then(|_| last_older_than(RETENTION))
         };
-        let Some(expired) = expired else {
+        let Some(expired_position) = expired_position else {
             return Ok(());
         };
 
         // Sites read their orders from the log.
-        let expired = expired.min(Box::pin(erasures.confirmed_by_sites()).await?);
+        let expired_position = expired_position.min(Box::pin(erasures.confirmed_by_sites()).await?);
         let oldest = erasures.log().after(0).next().map(|entry| entry.number);
-        if oldest.is_none_or(|oldest| oldest > expired) {
+        if oldest.is_none_or(|oldest| oldest > expired_position) {
             self.next_expiry = Instant::now() + RETRY_PAUSE;
             return Ok(());
         }
 
         if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
             // A late insert or a restore can have brought rows back, which only the log hides.
-            if Box::pin(self.recheck.run(erasures, clickhouse, 0)).await? < expired {
+            if Box::pin(self.recheck.run(erasures, clickhouse, 0)).await? < expired_position {
                 self.next_expiry = Instant::now() + RETRY_PAUSE;
                 return Ok(());
             }
-            Box::pin(erasures.unpublish(clickhouse, expired)).await?;
+            Box::pin(erasures.unpublish(clickhouse, expired_position)).await?;
         }
 
         self.next_expiry = Instant::now() + RETRY_PAUSE;
         // Each call deletes one page.
         loop {
             let previous = erasures.log().progress().expired;
-            erasures.fleet.advance_erasures(0, expired).await?;
+            erasures.fleet.advance_erasures(0, expired_position).await?;
             erasures.refresh().await?;
             if erasures.log().progress().expired == previous {
                 return Ok(());

@@ -29,23 +29,25 @@ const REPUBLISHES_MAX: usize = 100;
 pub(super) struct Firing<'a> {
     pub(super) engine: &'a RuleEngine,
     pub(super) step: &'a Step<'a>,
-    pub(super) active: &'a Arc<ActiveRule>,
+    pub(super) active_rule: &'a Arc<ActiveRule>,
 }
 
 impl Firing<'_> {
     /// Depends on no other rule, so that a repeat with fewer rules has the same IDs.
-    fn result_id(self, action: usize) -> Option<RecordId> {
-        let record = self.step.record?;
-        Some(record.derive(&format!("{}/{action}", self.active.name)))
+    fn result_id(self, action_index: usize) -> Option<RecordId> {
+        let record_id = self.step.record_id?;
+        Some(record_id.derive(&format!("{}/{action_index}", self.active_rule.name)))
     }
 }
 
 impl RunState<'_> {
     /// Returns `false`, without any effect, if the evaluation was interrupted.
     pub(super) fn apply<'m>(&mut self, firing: Firing<'m>, input: &Input<'m>) -> bool {
-        let Firing { step, active, .. } = firing;
-        let rule = &active.rule;
-        let (result, actions) = match &step.error {
+        let Firing {
+            step, active_rule, ..
+        } = firing;
+        let rule = &active_rule.rule;
+        let (result, actions) = match &step.error_payload {
             Some(payload) => (Ok(Some(payload.clone())), rule.error_action.as_slice()),
             None => (rule.evaluate(input), rule.actions.as_slice()),
         };
@@ -62,11 +64,11 @@ impl RunState<'_> {
         let result = input
             .authorize_shadows(self.effective_publisher(firing))
             .and(result);
-        if step.error.is_none() {
-            active.meter.record_message(is_match);
+        if step.error_payload.is_none() {
+            active_rule.meter.record_message(is_match);
         }
 
-        let mut started = match result {
+        let mut started_actions = match result {
             Ok(None) => return true,
             Err(error) => vec![reject("Sql", "", error)],
             Ok(Some(payload)) => match self.check_chain(firing) {
@@ -75,17 +77,23 @@ impl RunState<'_> {
                     .zip(targets)
                     .enumerate()
                     .map(|(index, (action, target))| {
-                        let record = firing.result_id(index);
-                        self.start_action(firing, action, target, action.encode(&payload), record)
+                        let record_id = firing.result_id(index);
+                        self.start_action(
+                            firing,
+                            action,
+                            target,
+                            action.encode(&payload),
+                            record_id,
+                        )
                     })
                     .collect(),
                 Err(error) => vec![reject("Loop", &step.message.topic, error)],
             },
         };
 
-        started.retain_mut(is_unfinished_or_failed);
-        if !started.is_empty() {
-            self.watch(firing, started);
+        started_actions.retain_mut(is_unfinished_or_failed);
+        if !started_actions.is_empty() {
+            self.track_actions(firing, started_actions);
         }
         true
     }
@@ -93,12 +101,12 @@ impl RunState<'_> {
     /// After a shadow, a chain may return to a rule, for example to update the parent of a parent.
     fn check_chain(&self, firing: Firing<'_>) -> Result<(), String> {
         let chain = firing.step.chain();
-        let name = &firing.active.name;
-        let has_returned = chain
+        let name = &firing.active_rule.name;
+        let is_loop = chain
             .iter()
             .skip(self.earlier_rules)
             .any(|rule| rule == name);
-        if firing.step.error.is_some() || !has_returned && chain.len() < CHAIN_MAX {
+        if firing.step.error_payload.is_some() || !is_loop && chain.len() < CHAIN_MAX {
             return Ok(());
         }
         let names: Vec<_> = chain.iter().chain([name]).map(Name::as_str).collect();
@@ -110,13 +118,13 @@ impl RunState<'_> {
 
     /// Records the failures of actions, and runs the error action. A chain has at most one error
     /// action, so that failures cannot multiply.
-    fn watch(&mut self, firing: Firing<'_>, started: Vec<Started>) {
+    fn track_actions(&mut self, firing: Firing<'_>, started_actions: Vec<Started>) {
         let Firing {
             engine,
             step,
-            active,
+            active_rule,
         } = firing;
-        let error_action = active
+        let error_action = active_rule
             .rule
             .error_action
             .as_ref()
@@ -126,27 +134,31 @@ impl RunState<'_> {
             .map(|engine| {
                 let message = Cow::Owned(Message::clone(&step.message));
                 let publisher = self.publisher.clone().into_owned();
-                let mut run = Run::new(message, publisher, [Arc::clone(active)].into());
+                let mut run = Run::new(message, publisher, [Arc::clone(active_rule)].into());
                 run.step.provenance.clone_from(&step.provenance);
-                run.step.record = step.record.map(|id| id.derive("error"));
+                run.step.record_id = step.record_id.map(|id| id.derive("error"));
                 run.state.is_untraced = self.is_untraced;
                 (engine, Box::new(run))
             });
 
-        let active = Arc::clone(active);
+        let active_rule = Arc::clone(active_rule);
         let at = step.message.received_at;
         self.pending.push(Box::pin(async move {
             let mut failures = Vec::new();
             let mut settled = Settled::DONE;
-            for action in started {
+            for action in started_actions {
                 if let Err((failure, retry)) = action.await {
-                    active.meter.record_failure(&failure, at);
+                    active_rule.meter.record_failure(&failure, at);
                     failures.push(failure);
                     settled = settled.and(retry.unwrap_or(Settled::DONE));
                 }
             }
             if let Some((engine, mut run)) = on_error.filter(|_| !failures.is_empty()) {
-                run.step.error = Some(error_payload(&active.name, &run.step.message, &failures));
+                run.step.error_payload = Some(error_payload(
+                    &active_rule.name,
+                    &run.step.message,
+                    &failures,
+                ));
                 settle_all(run.start(&engine)).await;
             }
             settled
@@ -159,7 +171,7 @@ impl RunState<'_> {
         action: &Action,
         target: Result<Target, String>,
         payload: Bytes,
-        record: Option<RecordId>,
+        record_id: Option<RecordId>,
     ) -> Started {
         let original = &firing.step.message;
         let started = target.and_then(|target| {
@@ -170,15 +182,15 @@ impl RunState<'_> {
             let mut message =
                 Message::from_cluster(topic, payload, action.qos, original.received_at);
             let Some(sink) = &action.sink else {
-                return self.republish(firing, message, &provenance, record);
+                return self.republish(firing, message, &provenance, record_id);
             };
             message.publisher.clone_from(&original.publisher);
             firing.engine.send_to_sink(
                 sink,
-                &firing.active.name,
+                &firing.active_rule.name,
                 action.resource.as_deref(),
                 &message,
-                record,
+                record_id,
             )
         });
 
@@ -193,12 +205,12 @@ impl RunState<'_> {
         firing: Firing<'_>,
         mut message: Message,
         provenance: &Provenance,
-        record: Option<RecordId>,
+        record_id: Option<RecordId>,
     ) -> Result<Started, String> {
         let Firing {
             engine,
             step,
-            active,
+            active_rule,
         } = firing;
         let id = *self.cause_id.get_or_insert_with(rand::random);
         let is_ingest = parse_basic_ingest(&message.topic).is_some();
@@ -206,11 +218,11 @@ impl RunState<'_> {
             Self::limit_untraced(firing, &message.topic)?;
         }
 
-        if let Some(record) = record {
+        if let Some(record_id) = record_id {
             let properties = message.properties.get_or_insert_default();
             properties
                 .user
-                .push((LoggedMessage::ID_PROPERTY.to_owned(), record.to_string()));
+                .push((LoggedMessage::ID_PROPERTY.to_owned(), record_id.to_string()));
         }
         message.publisher = Some(engine.publisher.clone());
         message.cause = Some(Arc::new(Cause {
@@ -221,20 +233,25 @@ impl RunState<'_> {
                 .as_ref()
                 .or(self.publisher.subject.as_ref())
                 .cloned(),
-            rules: step.chain().iter().chain([&active.name]).cloned().collect(),
+            rules: step
+                .chain()
+                .iter()
+                .chain([&active_rule.name])
+                .cloned()
+                .collect(),
             has_failed: step.has_failed(),
             open_prefixes: self.publisher.open_prefixes(&message.topic),
         }));
 
         // An error action triggers no rules.
-        if step.error.is_none() {
+        if step.error_payload.is_none() {
             self.count_republish(engine, id)?;
             let rules = engine.rules.load().matching(&message.topic);
             if !rules.is_empty() {
                 let mut next = Step::new(Cow::Owned(message.clone()), rules);
                 next.provenance.clone_from(provenance);
-                next.record = record;
-                self.waiting.push_back(next);
+                next.record_id = record_id;
+                self.queued_steps.push_back(next);
                 if is_ingest {
                     return Ok(Box::pin(ready(Ok(()))));
                 }
@@ -242,7 +259,7 @@ impl RunState<'_> {
         }
 
         let publisher = self.effective_publisher(firing);
-        if record.is_some() {
+        if record_id.is_some() {
             engine.publish_logged(message, publisher, provenance)
         } else {
             engine.publish(message, publisher, provenance)
@@ -251,21 +268,21 @@ impl RunState<'_> {
 
     /// The permissions that a device from the payload needs. The check starts when `any_device` can be stored.
     fn effective_publisher(&self, firing: Firing<'_>) -> &Publisher<'_> {
-        if firing.active.rule.allows_any_device || firing.engine.has_node_of_0_3() {
+        if firing.active_rule.rule.allows_any_device || firing.engine.has_node_of_0_3() {
             Publisher::TRUSTED
         } else {
             &self.publisher
         }
     }
 
-    fn count_republish(&mut self, engine: &RuleEngine, cause: u64) -> Result<(), String> {
+    fn count_republish(&mut self, engine: &RuleEngine, cause_id: u64) -> Result<(), String> {
         // The response to the first rule cannot be part of a loop yet.
-        self.republishes = if self.earlier_rules > 1 {
-            engine.fan_out.lock().increment(cause)
+        self.republish_count = if self.earlier_rules > 1 {
+            engine.fan_out.lock().increment(cause_id)
         } else {
-            self.republishes + 1
+            self.republish_count + 1
         };
-        if self.republishes > REPUBLISHES_MAX {
+        if self.republish_count > REPUBLISHES_MAX {
             return Err(format!(
                 "one message can cause at most {REPUBLISHES_MAX} republishes: check the rules for a loop"
             ));
@@ -275,20 +292,28 @@ impl RunState<'_> {
 
     /// During an upgrade from 0.3, a chain ends at another node's shadow. Only a rate ends such a loop.
     fn limit_untraced(firing: Firing<'_>, topic: &str) -> Result<(), String> {
-        let Firing { engine, active, .. } = firing;
+        let Firing {
+            engine,
+            active_rule,
+            ..
+        } = firing;
         if !engine.has_node_of_0_3() {
             return Ok(());
         }
-        if engine.reactions.try_acquire(topic, Instant::now()).is_err() {
+        if engine
+            .topic_limiter
+            .try_acquire(topic, Instant::now())
+            .is_err()
+        {
             return Err(format!(
                 "rules publish to `{topic}` too often, probably in a loop"
             ));
         }
 
         let device = topic.split('/').nth(2).unwrap_or_default();
-        let key = format!("{}/{device}", active.name);
+        let key = format!("{}/{device}", active_rule.name);
         if engine
-            .device_reactions
+            .device_limiter
             .try_acquire(&key, Instant::now())
             .is_err()
         {

@@ -69,13 +69,13 @@ impl Claims {
         if self.text("nonce") != Some(nonce) {
             return invalid("it belongs to another login");
         }
-        let is_shared = self.0.get("aud").and_then(Value::as_array);
-        let is_shared = is_shared.is_some_and(|clients| clients.len() > 1);
+        let has_many_audiences = self.0.get("aud").and_then(Value::as_array);
+        let has_many_audiences = has_many_audiences.is_some_and(|clients| clients.len() > 1);
         match self.text("azp") {
             Some(authorized_party) if authorized_party != client_id => {
                 invalid("it is for another client")
             },
-            None if is_shared => invalid("it has several audiences but no `azp` claim"),
+            None if has_many_audiences => invalid("it has several audiences but no `azp` claim"),
             Some(_) | None => Ok(()),
         }
     }
@@ -130,8 +130,8 @@ impl OidcUser {
             let user_name = names.clone().next().unwrap_or(subject).to_owned();
             let reason = reason.into();
             Err(AuthenticationError::LoginForbidden {
-                who: user_name,
-                why: reason,
+                user: user_name,
+                reason,
             })
         };
         let Some(name) = valid_names.next() else {

@@ -188,7 +188,7 @@ impl Oidc {
         now: Timestamp,
     ) -> Result<Claims, OidcError> {
         let metadata = self.metadata().await?;
-        let tokens = self.exchange(&metadata, callback, login).await?;
+        let tokens = self.exchange_code(&metadata, callback, login).await?;
         // Fetch the keys after the token, so that they include its signing key.
         let keys: Keys = self.web.get(&metadata.jwks_uri, None).await?;
 
@@ -230,7 +230,7 @@ impl Oidc {
     }
 
     /// Exchanges an authorization code for tokens (RFC 6749, 4.1.3; RFC 7636, 4.5).
-    async fn exchange(
+    async fn exchange_code(
         &self,
         metadata: &Metadata,
         callback: &Callback,
@@ -238,7 +238,7 @@ impl Oidc {
     ) -> Result<Tokens, OidcError> {
         let redirect_uri = self.redirect_uri(&callback.origin);
         let verifier = login.verifier();
-        let client = self.settings.client_id.as_str();
+        let client_id = self.settings.client_id.as_str();
         let mut form = vec![
             ("grant_type", "authorization_code"),
             ("code", callback.code.reveal()),
@@ -249,18 +249,20 @@ impl Oidc {
         let methods = &metadata.token_endpoint_auth_methods_supported;
         let is_basic =
             methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic");
-        let mut basic = None;
+        let mut authorization = None;
         match &self.settings.client_secret {
-            Some(secret) if is_basic => basic = Some(client::basic_auth(client, secret.reveal())),
-            Some(secret) => {
-                form.extend([("client_id", client), ("client_secret", secret.reveal())]);
+            Some(secret) if is_basic => {
+                authorization = Some(client::basic_auth(client_id, secret.reveal()));
             },
-            None => form.push(("client_id", client)),
+            Some(secret) => {
+                form.extend([("client_id", client_id), ("client_secret", secret.reveal())]);
+            },
+            None => form.push(("client_id", client_id)),
         }
 
         let form = client::encode_form(&form);
         self.web
-            .post(&metadata.token_endpoint, basic.as_deref(), form)
+            .post(&metadata.token_endpoint, authorization.as_deref(), form)
             .await
     }
 
@@ -274,22 +276,22 @@ impl Oidc {
 struct LoginSecret<'a>(&'a str);
 
 impl LoginSecret<'_> {
-    fn derived(&self, purpose: &str) -> String {
+    fn derive_value(&self, purpose: &str) -> String {
         hex::encode(hash_secret(&format!("{purpose} {}", self.0)))
     }
 
     /// Returned in the callback URL.
     fn state(&self) -> String {
-        self.derived("state")
+        self.derive_value("state")
     }
 
     /// Returned in the ID token.
     fn nonce(&self) -> String {
-        self.derived("nonce")
+        self.derive_value("nonce")
     }
 
     /// The PKCE code verifier.
     fn verifier(&self) -> String {
-        self.derived("verifier")
+        self.derive_value("verifier")
     }
 }

@@ -94,7 +94,12 @@ impl FilterHistory {
     ///
     /// A topic belongs to the connection that has subscribed to it for the longest time, because a
     /// newer subscription lacks the messages that the broker queued before it.
-    pub(super) fn is_duplicate(&self, connection: usize, topic: &str, rejected: &[Filter]) -> bool {
+    pub(super) fn is_duplicate(
+        &self,
+        connection: usize,
+        topic: &str,
+        rejected_filters: &[Filter],
+    ) -> bool {
         let connections = self.connections();
         if connections < 2 {
             return false;
@@ -106,7 +111,8 @@ impl FilterHistory {
             newest_first
                 .take_while(|groups| {
                     let mut filters = groups.get(index).into_iter().flatten();
-                    filters.any(|filter| filter.matches(topic) && !rejected.contains(filter))
+                    filters
+                        .any(|filter| filter.matches(topic) && !rejected_filters.contains(filter))
                 })
                 .count()
         };
@@ -173,7 +179,7 @@ pub(super) async fn load_filters(queue: &Queue, key: &str) -> FilterHistory {
                 queue.stats.set_receiving(Some(false));
                 queue
                     .stats
-                    .failed(Direction::In, &format!("{FAILURE}: {error}"));
+                    .record_failure(Direction::In, &format!("{FAILURE}: {error}"));
             },
         }
         sleep(RETRY_DELAY).await;

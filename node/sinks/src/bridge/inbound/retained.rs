@@ -94,9 +94,9 @@ impl RetainedTopics {
             return Disposition::Publish;
         }
 
-        let queued = TopicState::Queued(self.topics.hasher().hash_one(&packet.payload));
+        let queued_state = TopicState::Queued(self.topics.hasher().hash_one(&packet.payload));
         if !self.is_v311 && !self.is_subscribed {
-            self.topics.insert(topic, queued);
+            self.topics.insert(topic, queued_state);
             return Disposition::Publish;
         }
 
@@ -105,7 +105,7 @@ impl RetainedTopics {
             self.is_v311 || packet.qos == QoS::AtMostOnce || self.backlog < LONG_BACKLOG;
         match self.topics.insert(topic, TopicState::Replayed) {
             None if is_replay => Disposition::SkipIfStored,
-            Some(state) if is_replay && state == queued => Disposition::Skip,
+            Some(state) if is_replay && state == queued_state => Disposition::Skip,
             _ => Disposition::Publish,
         }
     }

@@ -80,7 +80,10 @@ impl Host for Node {
             tls: None,
         };
         let cluster = "test".to_owned();
-        Box::pin(ready(Ok(DecryptedSink { sink, cluster })))
+        Box::pin(ready(Ok(DecryptedSink {
+            sink,
+            cluster_name: cluster,
+        })))
     }
 
     fn runs_inbound_bridges(&self) -> bool {
@@ -144,7 +147,7 @@ async fn a_backlog_beyond_receive_maximum_arrives_once_over_one_connection() {
     let folder = tempfile::tempdir().unwrap();
     let queue = open_queue(&name, &listener, folder.path(), &["t"]);
     tokio::select! {
-        Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+        Err(why) = Box::pin(run_session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
         () = send_backlog(listener, BACKLOG) => {},
     }
     assert_eq!(queue.stats.status().received, u64::from(BACKLOG));
@@ -322,7 +325,7 @@ async fn filters_share_a_connection_if_the_second_one_evicts_the_first() {
         assert!(filters.contains("a/+") && filters.contains("+/b"));
     };
     tokio::select! {
-        Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+        Err(why) = Box::pin(run_session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
         () = broker => {},
     }
 }
@@ -360,7 +363,7 @@ async fn another_node_drains_the_session_of_a_removed_filter() {
         changes.changed().await.unwrap();
     };
     tokio::select! {
-        Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+        Err(why) = Box::pin(run_session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
         () = broker => {},
     }
     assert_eq!(queue.stats.status().received, 1);
@@ -389,7 +392,7 @@ async fn a_bridge_is_receiving_only_if_the_broker_grants_a_filter() {
             while next_packet(&mut socket).await.0 != PUBACK {}
         };
         tokio::select! {
-            Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+            Err(why) = Box::pin(run_session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
             () = broker => {},
         }
         assert_eq!(queue.stats.is_receiving(), Some(is_receiving));

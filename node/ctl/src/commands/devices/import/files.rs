@@ -20,28 +20,28 @@ pub(super) struct Credentials {
 }
 
 /// Fails if keys could not be saved, before any are issued.
-pub(super) fn prepare(out: &Path) -> io::Result<()> {
-    create_folder(out)?;
-    tempfile::tempfile_in(out).map(drop)
+pub(super) fn prepare(out_dir: &Path) -> io::Result<()> {
+    create_folder(out_dir)?;
+    tempfile::tempfile_in(out_dir).map(drop)
 }
 
 /// Makes all files durable at once, because a sync for each would take longer than the import.
-pub(super) fn sync(out: &Path) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(File::open(out)?)?)
+pub(super) fn sync(out_dir: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(out_dir)?)?)
 }
 
 impl Credentials {
     /// Writes to `ID`, or to `ID.2` and so on if that directory has other credentials. Returns that number. Idempotent.
-    pub(super) fn save(&self, out: &Path, ca: &str) -> io::Result<usize> {
+    pub(super) fn save(&self, out_dir: &Path, ca: &str) -> io::Result<usize> {
         let key = self.private_key.as_deref().map(|key| ("device.key", key));
         let public = [("ca.pem", ca), ("device.pem", self.certificate.as_str())];
         let files: Vec<_> = key.into_iter().chain(public).collect();
 
-        let mut directory = out.join(self.device.as_str());
+        let mut directory = out_dir.join(self.device.as_str());
         let mut number = 1;
         while !is_available(&directory, &files)? {
             number += 1;
-            directory = out.join(format!("{}.{number}", self.device));
+            directory = out_dir.join(format!("{}.{number}", self.device));
         }
 
         create_folder(&directory)?;

@@ -235,7 +235,7 @@ async fn read(
 async fn follow(
     client: &Client,
     id: &str,
-    out: &Path,
+    out_dir: &Path,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let mut import = wait(client, id).await?;
@@ -254,7 +254,7 @@ async fn follow(
 
     let has_certificates = count(&import, "certificates") > 0;
     if has_certificates {
-        save_certificates(client, id, out).await?;
+        save_certificates(client, id, out_dir).await?;
         delete_saved(client, id).await;
     }
     if let Value::Object(fields) = &mut import {
@@ -262,7 +262,7 @@ async fn follow(
         fields.extend(has_certificates.then(|| {
             (
                 "directory".to_owned(),
-                Value::from(out.display().to_string()),
+                Value::from(out_dir.display().to_string()),
             )
         }));
     }
@@ -278,14 +278,14 @@ struct CertificatePage {
 }
 
 /// Succeeds only if every key is durable on this machine.
-async fn save_certificates(client: &Client, id: &str, out: &Path) -> Result<(), CommandError> {
-    let unsaved = |error: io::Error| {
+async fn save_certificates(client: &Client, id: &str, out_dir: &Path) -> Result<(), CommandError> {
+    let save_error = |error: io::Error| {
         CommandError::Incomplete(format!(
             "cannot save the certificates in {}: {error}. Retry with `umbel ctl device import --follow {id} --out DIR`",
-            out.display()
+            out_dir.display()
         ))
     };
-    files::prepare(out).map_err(unsaved)?;
+    files::prepare(out_dir).map_err(save_error)?;
 
     let mut progress = Progress::start();
     let [mut saved, mut renamed, mut withheld] = [0_usize; 3];
@@ -293,9 +293,9 @@ async fn save_certificates(client: &Client, id: &str, out: &Path) -> Result<(), 
     loop {
         let page = read(client, &subpath(id, "certificates"), cursor).await?;
         let page: CertificatePage =
-            serde_json::from_value(page).map_err(|error| unsaved(error.into()))?;
+            serde_json::from_value(page).map_err(|error| save_error(error.into()))?;
         for credentials in &page.items {
-            renamed += usize::from(credentials.save(out, &page.ca).map_err(unsaved)? > 1);
+            renamed += usize::from(credentials.save(out_dir, &page.ca).map_err(save_error)? > 1);
         }
         saved += page.items.len();
         withheld += page.withheld;
@@ -305,7 +305,7 @@ async fn save_certificates(client: &Client, id: &str, out: &Path) -> Result<(), 
             break;
         }
     }
-    files::sync(out).map_err(unsaved)?;
+    files::sync(out_dir).map_err(save_error)?;
     progress.clear();
 
     if renamed > 0 {
@@ -350,10 +350,7 @@ fn render_report(report: &Value, style: Style) -> Result<CommandOutput, CommandE
         ),
         _ => return Ok(stdout_output(output)),
     };
-    Err(CommandError::Unsuccessful {
-        shown: output,
-        why: reason,
-    })
+    Err(CommandError::Unsuccessful { output, reason })
 }
 
 fn show(report: &Value, style: Style) -> String {
@@ -371,7 +368,7 @@ fn show(report: &Value, style: Style) -> String {
 }
 
 fn show_list(list: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "ID",
         "STATE",
         "STARTED",
@@ -389,7 +386,7 @@ fn show_list(list: &Value, style: Style) -> String {
             .chain(COUNTS.map(|name| cell(&import["counts"], name)))
             .collect()
     });
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 #[cfg(test)]

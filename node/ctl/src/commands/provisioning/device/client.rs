@@ -232,21 +232,21 @@ impl Server {
     fn resolve_error(&self, reason: &dyn std::fmt::Display) -> DeviceCommandError {
         DeviceCommandError::Resolve {
             host: self.host.clone(),
-            why: reason.to_string(),
+            reason: reason.to_string(),
         }
     }
 
     fn connect_error(&self, reason: &dyn std::fmt::Display) -> DeviceCommandError {
         DeviceCommandError::Connect {
             server: self.url.clone(),
-            why: reason.to_string(),
+            reason: reason.to_string(),
         }
     }
 
     fn no_response(&self, reason: &dyn std::fmt::Display) -> DeviceCommandError {
         DeviceCommandError::NoResponse {
             server: self.url.clone(),
-            why: reason.to_string(),
+            reason: reason.to_string(),
         }
     }
 
@@ -276,10 +276,7 @@ impl Server {
             && self.token.is_none()
         {
             let reason = format!("{alert:?}");
-            return DeviceCommandError::ClientCertificateRejected {
-                server,
-                why: reason,
-            };
+            return DeviceCommandError::ClientCertificateRejected { server, reason };
         }
 
         let rustls::Error::InvalidCertificate(certificate_error) = cause else {

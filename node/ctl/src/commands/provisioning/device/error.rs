@@ -30,14 +30,14 @@ pub(super) enum DeviceCommandError {
     InUse(PathBuf),
     /// The server's host name cannot be resolved.
     #[error(
-        "cannot resolve {host} ({why}): is the name right, and is this machine on the network?"
+        "cannot resolve {host} ({reason}): is the name right, and is this machine on the network?"
     )]
-    Resolve { host: String, why: String },
+    Resolve { host: String, reason: String },
     /// The connection was refused or blocked.
     #[error(
-        "cannot connect to {server} ({why}): is the port that of [api], and does a firewall let this machine through?"
+        "cannot connect to {server} ({reason}): is the port that of [api], and does a firewall let this machine through?"
     )]
-    Connect { server: String, why: String },
+    Connect { server: String, reason: String },
     /// No trusted CA signed the server certificate.
     #[error("the certificate of {0} is not signed by a trusted CA: specify the CA with --ca FILE")]
     Untrusted(String),
@@ -56,19 +56,19 @@ pub(super) enum DeviceCommandError {
     },
     /// The server rejected the client certificate.
     #[error(
-        "{server} refuses the certificate of the client ({why}): it has expired, or its CA is not \
+        "{server} refuses the certificate of the client ({reason}): it has expired, or its CA is not \
          trusted; `umbel ca import NAME --bootstrap` adds a manufacturer's CA"
     )]
     ClientCertificateRejected {
         server: String,
         /// The TLS alert.
-        why: String,
+        reason: String,
     },
     /// No valid response arrived, so the outcome is unknown.
     #[error(
-        "{server}: {why}: run the same command again, the device stays the same; if that does not help, is the port that of [api]?"
+        "{server}: {reason}: run the same command again, the device stays the same; if that does not help, is the port that of [api]?"
     )]
-    NoResponse { server: String, why: String },
+    NoResponse { server: String, reason: String },
     /// The server returned an error status.
     #[error("{detail} ({status})")]
     Refused {

@@ -235,7 +235,7 @@ async fn request_certificate(
 
     let invalid = |detail: &str| DeviceCommandError::NoResponse {
         server: server.url.clone(),
-        why: format!("invalid response: {detail}"),
+        reason: format!("invalid response: {detail}"),
     };
     let decode = |encoded: &str| {
         let decode = BASE64.decode(encoded).ok();

@@ -59,7 +59,7 @@ impl Format {
         }
     }
 
-    pub(super) const fn head(self, has_steps: bool) -> &'static str {
+    pub(super) const fn header_line(self, has_steps: bool) -> &'static str {
         match self {
             Self::Csv if has_steps => "device,metric,at,avg,min,max,count\r\n",
             Self::Csv => "device,metric,at,value,received_at\r\n",
@@ -67,7 +67,7 @@ impl Format {
         }
     }
 
-    pub(super) fn tail(self, gaps: &Gaps) -> String {
+    pub(super) fn trailer_line(self, gaps: &Gaps) -> String {
         match self {
             Self::Ndjson if !gaps.is_empty() => format!("{}\n", json!(gaps)),
             Self::Csv | Self::Ndjson => String::new(),
@@ -85,7 +85,7 @@ impl Format {
         for sample in &result.samples {
             let position = sample.position;
             let value = json!(sample.value);
-            self.begin(&mut out, name(position.device), &sample.metric, position.at);
+            self.begin_line(&mut out, name(position.device), &sample.metric, position.at);
             let received = Moment(position.received);
             let written = match self {
                 Self::Csv => write!(out, ",{value},{received}\r\n"),
@@ -95,7 +95,7 @@ impl Format {
         }
 
         for bucket in &result.buckets {
-            self.begin(&mut out, name(bucket.device), &bucket.metric, bucket.at);
+            self.begin_line(&mut out, name(bucket.device), &bucket.metric, bucket.at);
             let aggregate = Aggregate::from(bucket.summary);
             let [avg, min, max] = [aggregate.avg, aggregate.min, aggregate.max].map(Value::from);
             let count = aggregate.count;
@@ -113,10 +113,10 @@ impl Format {
         out
     }
 
-    fn begin(self, out: &mut String, device: &str, metric: &str, at: Timestamp) {
+    fn begin_line(self, out: &mut String, device: &str, metric: &str, at: Timestamp) {
         let at = Moment(at);
         let written = match self {
-            Self::Csv => write!(out, "{},{},{at}", field(device), field(metric)),
+            Self::Csv => write!(out, "{},{},{at}", csv_field(device), csv_field(metric)),
             Self::Ndjson => {
                 let device = json!(device);
                 let metric = json!(metric);
@@ -128,7 +128,7 @@ impl Format {
 }
 
 /// Escapes a name as a CSV field. Metric names are untrusted device input.
-fn field(name: &str) -> Cow<'_, str> {
+fn csv_field(name: &str) -> Cow<'_, str> {
     let escaped = spreadsheet::escape_formulas(name);
     if escaped == name && !name.contains([',', ';', '"', '\t', '\r', '\n']) {
         return escaped;
@@ -151,7 +151,7 @@ mod tests {
             ("-7", r#""'-7""#),
             ("a;=1+1", r#""a;'=1+1""#),
         ] {
-            assert_eq!(field(name), written);
+            assert_eq!(csv_field(name), written);
         }
     }
 }

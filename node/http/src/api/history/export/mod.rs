@@ -131,7 +131,7 @@ pub(super) async fn download(
         gaps: Gaps::default(),
     };
     if let Some(subject) = &subject {
-        export.add(std::slice::from_ref(&subject.target));
+        export.enqueue_queries(std::slice::from_ref(&subject.target));
     }
 
     // Read the first chunk while an error status can still be returned.
@@ -145,8 +145,8 @@ pub(super) async fn download(
         existence_check.await?;
     }
 
-    let headers = head(format, subject.as_ref(), &export.gaps);
-    let first = Bytes::from(format.head(step.is_some()).to_owned() + &first);
+    let headers = response_headers(format, subject.as_ref(), &export.gaps);
+    let first = Bytes::from(format.header_line(step.is_some()).to_owned() + &first);
     let body = stream::iter([Ok(first)]).chain(export.into_remaining_stream());
     Ok((headers, Body::from_stream(body)).into_response())
 }
@@ -164,7 +164,7 @@ fn device(parameters: &Parameters, filter: &Filter) -> Result<Option<DeviceId>, 
     Ok(id)
 }
 
-fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
+fn response_headers(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
     let stem = subject.map_or("history", |subject| subject.id.as_str());
     // Also mark the file name, because browsers do not show headers.
     let suffix = if gaps.is_empty() { "" } else { "-incomplete" };
@@ -237,7 +237,7 @@ struct Export {
 }
 
 impl Export {
-    fn add(&mut self, devices: &[Target]) {
+    fn enqueue_queries(&mut self, devices: &[Target]) {
         // Lines are ordered by device first, so several runs are read one device at a time.
         let batch_size = if self.segments.len() > 1 {
             1
@@ -268,7 +268,7 @@ impl Export {
                 .next(services.as_ref(), &self.scope, &mut self.gaps)
                 .await?
         {
-            self.add(&devices);
+            self.enqueue_queries(&devices);
         }
 
         while let Some(pending) = self.pending.pop() {
@@ -290,7 +290,7 @@ impl Export {
             ))
             .await?;
             let lines = self.format.lines(&result, &pending.devices);
-            self.pending.extend(result.cut.map(|cutoff| {
+            self.pending.extend(result.truncated_at.map(|cutoff| {
                 PendingQuery {
                     // Skip the finished devices.
                     devices: pending
@@ -339,7 +339,10 @@ impl Export {
             };
             match export.next_checked().await {
                 Ok(Some(lines)) => Ok(Some((Bytes::from(lines), Some(export)))),
-                Ok(None) => Ok(Some((export.format.tail(&export.gaps).into(), None))),
+                Ok(None) => Ok(Some((
+                    export.format.trailer_line(&export.gaps).into(),
+                    None,
+                ))),
                 Err(error) => {
                     tracing::warn!(why = error, "history export failed");
                     Err(io::Error::other(error))

@@ -200,7 +200,7 @@ impl Connections {
         let unacknowledged = state
             .outbound_if_any()
             .map_or(Vec::new(), |outbound| outbound.unacknowledged());
-        let highest = state.next_sequence() - 1; // A proxy's next sequence number is one above the highest that it received.
+        let highest_pushed = state.next_sequence() - 1; // A proxy's next sequence number is one above the highest that it received.
 
         let link = state.link.as_mut()?;
         link.state = LinkState::Attaching;
@@ -213,17 +213,17 @@ impl Connections {
         link.late_acks.clear(); // Late acknowledgments are implied by their absence from `unacknowledged`.
 
         Some(Attach {
-            speaker: ConnectionRef {
+            connection: ConnectionRef {
                 client: proxy.client().clone(),
                 epoch,
             },
             generation: link.generation,
             boot: self.common.nodes.boot(),
-            fresh: link.is_fresh,
+            is_fresh: link.is_fresh,
             window: link.window,
             unacknowledged,
-            highest,
-            sent: link.sent,
+            highest_pushed,
+            sent_before: link.sent_before,
         })
     }
 
@@ -237,7 +237,7 @@ impl Connections {
     ) -> bool {
         let Some(mut state) = proxy.lock_as(epoch) else {
             // The connection closed meanwhile, and its detach reached the owner before the attach.
-            self.forget_attached(proxy, epoch, session.as_ref());
+            self.undo_attach(proxy, epoch, session.as_ref());
             return false;
         };
         let Some(link) = state
@@ -260,7 +260,7 @@ impl Connections {
 
         self.send_policy(proxy, epoch); // It may have changed during the attach.
         let acked = Acked {
-            speaker: ConnectionRef {
+            connection: ConnectionRef {
                 client: proxy.client().clone(),
                 epoch,
             },
@@ -279,12 +279,7 @@ impl Connections {
         true
     }
 
-    fn forget_attached(
-        &self,
-        proxy: &Mailbox,
-        epoch: SessionEpoch,
-        session: Option<&Arc<Mailbox>>,
-    ) {
+    fn undo_attach(&self, proxy: &Mailbox, epoch: SessionEpoch, session: Option<&Arc<Mailbox>>) {
         if let Some(session) = session {
             self.sessions.detach_proxy(session, epoch, None);
         } else if let Some(owner) = self.session_owner(proxy.shard()) {
@@ -299,7 +294,7 @@ impl Connections {
 
     /// Reattaches the proxies of a shard whose owner has changed. Only the first ones retry while the
     /// owner loads the shard.
-    pub(crate) fn attach_moved(self: &Arc<Self>, shard: ShardId) {
+    pub(crate) fn reattach_shard_proxies(self: &Arc<Self>, shard: ShardId) {
         let connections = Arc::clone(self);
         tokio::spawn(critical("proxy_reattach", async move {
             let connections = &connections;
@@ -313,7 +308,7 @@ impl Connections {
                     connections.retry_attach(&proxy, epoch).await;
                 }
             };
-            stream::iter(connections.connected.of_shard(shard))
+            stream::iter(connections.connected.scan_shard(shard))
                 .for_each_concurrent(ATTACHING_MAX, reattach)
                 .await;
         }));

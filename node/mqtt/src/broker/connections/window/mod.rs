@@ -55,7 +55,7 @@ pub(crate) struct ProxyLink {
     acked: u64,
     /// Highest sequence number that an earlier connection may have been sent, according to the
     /// owner.
-    pub(crate) sent: Option<u64>,
+    pub(crate) sent_before: Option<u64>,
     /// Sequence numbers acknowledged while the proxy was not attached.
     late_acks: Vec<u64>,
     pub(crate) push_times: PushTimes,
@@ -131,7 +131,7 @@ impl ProxyLink {
             is_group_member: false,
             received: 0,
             acked: 0,
-            sent: None,
+            sent_before: None,
             late_acks: Vec::new(),
             push_times: PushTimes::NONE,
             window,

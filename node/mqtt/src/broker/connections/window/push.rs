@@ -20,10 +20,10 @@ impl Connections {
     /// Handles messages pushed by a remote session owner.
     pub(crate) fn on_push(self: &Arc<Self>, from: NodeId, push: Push) {
         let Push {
-            speaker: connection,
+            connection,
             generation,
-            before: pushed_before,
-            sent,
+            pushed_before,
+            sent_before,
             items,
         } = push;
 
@@ -50,10 +50,10 @@ impl Connections {
         }
 
         link.received += items.len() as u64;
-        link.sent = Some(sent);
+        link.sent_before = Some(sent_before);
         let mut times = link.push_times;
         let outbound = state.outbound();
-        outbound.set_sent(sent);
+        outbound.set_sent_before(sent_before);
         let mut dropped = 0;
         for delivery in items.into_iter().map(Delivery::from) {
             if self.common.record_push(
@@ -91,7 +91,7 @@ impl Connections {
     }
 
     /// Forwards a client's acknowledgment to the session owner.
-    pub(crate) fn acknowledged(
+    pub(crate) fn forward_ack(
         self: &Arc<Self>,
         proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
@@ -110,7 +110,7 @@ impl Connections {
 
         link.acked += 1;
         let acked = Acked {
-            speaker: ConnectionRef {
+            connection: ConnectionRef {
                 client: proxy.client().clone(),
                 epoch,
             },
@@ -134,7 +134,8 @@ impl Connections {
             let pending = pending.entry(node).or_default();
             match pending.last_mut() {
                 Some(last)
-                    if last.speaker == acked.speaker && last.generation == acked.generation =>
+                    if last.connection == acked.connection
+                        && last.generation == acked.generation =>
                 {
                     last.sequences.extend(acked.sequences);
                 },

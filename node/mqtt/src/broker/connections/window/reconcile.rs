@@ -94,9 +94,9 @@ impl Connections {
             if remote == Some(local) {
                 continue;
             }
-            for proxy in self.connected.of_shard(*shard) {
+            for proxy in self.connected.scan_shard(*shard) {
                 consume_budget().await;
-                batch.extend(progress_of(&proxy, node).filter(|progress| {
+                batch.extend(proxy_progress(&proxy, node).filter(|progress| {
                     remote.is_none_or(|remote| remote.differs_at(local, progress.generation))
                 }));
                 if batch.len() == BATCH_SIZE {
@@ -126,11 +126,11 @@ impl Connections {
             .into_iter()
             .filter_map(|index| batch.get(index as usize))
         {
-            if let Some(proxy) = self.connected.get(&progress.speaker.client)
-                && progress_of(&proxy, node)
+            if let Some(proxy) = self.connected.get(&progress.connection.client)
+                && proxy_progress(&proxy, node)
                     .is_some_and(|current| current.generation == progress.generation)
             {
-                self.reattach(&proxy, progress.speaker.epoch);
+                self.reattach(&proxy, progress.connection.epoch);
             }
         }
 
@@ -157,11 +157,11 @@ impl Connections {
 }
 
 /// Returns the progress of a proxy that is attached to `owner`.
-fn progress_of(proxy: &Mailbox, owner: NodeId) -> Option<ProxyProgress> {
+fn proxy_progress(proxy: &Mailbox, owner: NodeId) -> Option<ProxyProgress> {
     let state = proxy.lock();
     let link = state.link.as_deref().and_then(ProxyLink::remote_progress)?;
     (link.peer == owner).then(|| ProxyProgress {
-        speaker: ConnectionRef {
+        connection: ConnectionRef {
             client: proxy.client().clone(),
             epoch: proxy.epoch(),
         },

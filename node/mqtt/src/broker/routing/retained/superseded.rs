@@ -102,7 +102,7 @@ impl RetainedStore {
             return None;
         }
         let receipt = DeliveryReceipt {
-            origin: Origin::of_retained(message),
+            origin: Origin::for_retained(message),
             is_split: false,
             // The store is the only recipient.
             sessions: vec![0],
@@ -126,7 +126,7 @@ impl RetainedStore {
             && !self
                 .common
                 .receipts
-                .sessions(shard, Origin::of_retained(message))
+                .sessions(shard, Origin::for_retained(message))
                 .is_empty()
     }
 

@@ -77,7 +77,7 @@ impl Routing {
             .routes
             .change_table(|table| table.apply(from, advertisement));
         match applied {
-            Applied::Yes => words::RouteResponse::Heard,
+            Applied::Yes => words::RouteResponse::Acknowledged,
             Applied::Missed => words::RouteResponse::Missed,
         }
     }
@@ -104,7 +104,8 @@ impl Routing {
     ) {
         if let Some(dest) = self.dest(filter, mailbox) {
             let route = Route::new(filter, client_level);
-            self.routes.change(|local| local.add(dest, &route));
+            self.routes
+                .change_local_filters(|local| local.add(dest, &route));
         }
     }
 
@@ -117,7 +118,8 @@ impl Routing {
     ) {
         if let Some(dest) = self.dest(filter, mailbox) {
             let route = Route::new(filter, client_level);
-            self.routes.change(|local| local.remove(dest, &route));
+            self.routes
+                .change_local_filters(|local| local.remove(dest, &route));
         }
     }
 
@@ -131,7 +133,7 @@ impl Routing {
             |other: &Mailbox| other.is_durable() && other.shard() == shard && other.is_connected();
         let connected = self.router.count_members(filter, is_connected_in_shard);
         let is_connected = connected.is_some_and(|connected| connected > 0);
-        self.routes.change(|local| {
+        self.routes.change_local_filters(|local| {
             local.set_connected(Dest::Shard(shard), &Route::new(filter, None), is_connected);
         });
     }
@@ -145,7 +147,7 @@ impl Routing {
         if filters.all(|filter| self.dest(filter, mailbox).is_none()) {
             return Pending::Ready(Outcome::Done);
         }
-        let version = self.routes.local.lock().version();
+        let version = self.routes.local_filters.lock().version();
         let peers = self.common.nodes.peers();
         if is_propagated(&self.routes.acked_versions.borrow(), &peers, version) {
             return Pending::Ready(Outcome::Done);
@@ -209,7 +211,7 @@ impl Routing {
             let state = mailbox.lock();
             let connection = state.connection.as_ref();
             let was_connected =
-                connection.is_some_and(|connection| connection.since <= reconnected_at);
+                connection.is_some_and(|connection| connection.connected_at <= reconnected_at);
             let mut subscriptions = state.subscriptions.iter();
             if was_connected
                 && !mailbox.is_proxy()
@@ -264,7 +266,7 @@ impl Routing {
         metrics::record_routes(&metrics::RouteStats {
             remote_filters,
             flood_dests,
-            local_filters: self.routes.local.lock().len(),
+            local_filters: self.routes.local_filters.lock().len(),
             waiting: self.routes.retry_queues.len(),
         });
     }
@@ -274,7 +276,7 @@ impl Routing {
 impl Routing {
     /// Returns whether this node and all connected peers know each other's subscriptions.
     pub(crate) fn is_converged(&self) -> bool {
-        let version = self.routes.local.lock().version();
+        let version = self.routes.local_filters.lock().version();
         is_propagated(
             &self.routes.acked_versions.borrow(),
             &self.common.nodes.peers(),
@@ -470,7 +472,7 @@ fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
         });
 
     // Read into a local first, because the recursion takes the lock again.
-    let batch = cursor.read(&routing.routes.local.lock());
+    let batch = cursor.read(&routing.routes.local_filters.lock());
     match batch {
         Some(advertisement) => NextAction::Advertise(advertisement),
         None if cursor.covered() > covered => next_for(routing, to, cursor),
@@ -509,9 +511,9 @@ async fn send_advertisement(
         };
 
         match response.await {
-            Ok(PeerResponse::Routes(words::RouteResponse::Heard)) => return Some(true),
+            Ok(PeerResponse::Routes(words::RouteResponse::Acknowledged)) => return Some(true),
             Ok(_) => return Some(false),
-            Err(PeerError::Refused { why: reason, .. }) => {
+            Err(PeerError::Refused { reason, .. }) => {
                 let pause = REJECTED_BACKOFF.delay(rejections, 0);
                 // A starting node accepts advertisements soon.
                 if pause == RPC_TIMEOUT {

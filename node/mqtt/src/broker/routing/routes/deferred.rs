@@ -31,7 +31,7 @@ use crate::broker::{
         PeerResponse,
         routes::{self as words, DeliveryOutcome, OwnTopicScope},
     },
-    resend::source_of,
+    resend::resend_source,
     retry::RetryPolicy,
     routing::Routing,
     settled::Settled,
@@ -89,7 +89,7 @@ impl Routing {
         recipients: Recipients,
         envelope: Envelope,
     ) -> Settled {
-        Settled::or_retry(outcome, move |_| {
+        Settled::with_retry(outcome, move |_| {
             // A queue would delay the shard's other messages, so a busy owner gets the retry directly.
             let owner = self.common.nodes.owner(shard);
             if owner.is_none_or(|owner| self.routes.retry_queues.blocks(shard, owner.term)) {
@@ -98,7 +98,7 @@ impl Routing {
 
             let response = self.deliver_to_owner(shard, &envelope, recipients);
             start_settled(Box::pin(async move {
-                let outcome = outcome_of(response.await);
+                let outcome = redelivery_outcome(response.await);
                 if outcome == Outcome::Unavailable {
                     return self
                         .wait_for_owner(shard, recipients, &envelope)
@@ -144,7 +144,7 @@ impl Routing {
     /// Counts a message that a node does not get, and schedules a resend if its device is there.
     fn drop_for_node(&self, node: NodeId, recipients: Recipients, envelope: &Envelope) {
         metrics::dropped(DropReason::NodeUnreachable, 1);
-        if let Some((device, missed)) = source_of(&envelope.message)
+        if let Some((device, missed)) = resend_source(&envelope.message)
             && (recipients.includes_device || self.gateway_of(&device.clone().into()) == Some(node))
         {
             self.common.resends.add(device, missed);
@@ -158,7 +158,7 @@ impl Routing {
         let lost = self
             .routes
             .retry_queues
-            .give_up(RetryTarget::Node(node, boot));
+            .remove_queue(RetryTarget::Node(node, boot));
         for (envelope, recipients) in &lost {
             self.drop_for_node(node, *recipients, envelope);
         }
@@ -179,7 +179,7 @@ impl Routing {
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         match target {
             RetryTarget::Owner(shard) => self.deliver_to_owner(shard, envelope, recipients),
-            RetryTarget::Node(node, boot) if self.may_still_live(node, boot) => {
+            RetryTarget::Node(node, boot) if self.may_be_running(node, boot) => {
                 let node_recipients = NodeRecipients {
                     has_clean_sessions: recipients.includes_sessions,
                     own_topic: if recipients.includes_device {
@@ -205,7 +205,7 @@ impl Routing {
     }
 
     /// Returns whether this incarnation of the node may still be running.
-    fn may_still_live(&self, node: NodeId, boot: Boot) -> bool {
+    fn may_be_running(&self, node: NodeId, boot: Boot) -> bool {
         let peers = self.common.nodes.peers();
         let mut matching = peers.iter().filter(|peer| peer.node == node);
         matching.any(|peer| peer.boot.is_none_or(|current| current <= boot))
@@ -320,11 +320,11 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
         };
 
         let mut outcomes = Vec::with_capacity(attempts.len());
-        for (count, retry_policy, recipients, response) in attempts {
+        for (message_number, retry_policy, recipients, response) in attempts {
             outcomes.push(RetryOutcome {
-                count,
+                message_number,
                 recipients,
-                outcome: retry_policy.classify(outcome_of(response.await)),
+                outcome: retry_policy.classify(redelivery_outcome(response.await)),
             });
         }
         let is_stuck = outcomes
@@ -335,8 +335,8 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
-            let lanes = &routing.routes.retry_queues;
-            if !lanes.settle(target, &outcomes, Instant::now()) {
+            let retry_queues = &routing.routes.retry_queues;
+            if !retry_queues.settle(target, &outcomes, Instant::now()) {
                 return;
             }
         }
@@ -348,7 +348,7 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
     }
 }
 
-fn outcome_of(response: Result<PeerResponse, PeerError>) -> Outcome {
+fn redelivery_outcome(response: Result<PeerResponse, PeerError>) -> Outcome {
     let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
         own: own_topic_outcome,
         shards,

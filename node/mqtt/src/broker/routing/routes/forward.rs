@@ -43,7 +43,7 @@ pub(super) struct NodeRecipients {
 
 impl NodeRecipients {
     /// Returns the recipients that exist only in the node's memory.
-    pub(super) fn volatile(&self) -> Recipients {
+    pub(super) fn clean_recipients(&self) -> Recipients {
         Recipients {
             includes_sessions: self.has_clean_sessions,
             includes_device: self.own_topic == OwnTopicScope::Here,
@@ -59,15 +59,15 @@ struct DeliveryPlan {
     deferred: BTreeMap<ShardId, Recipients>,
     /// Shards whose durable sessions the local router must skip.
     skipped_shards: Vec<ShardId>,
-    own_clean: bool,
-    own_durable: bool,
+    own_topic_clean: bool,
+    own_topic_durable: bool,
     relay: Option<Arc<Relay>>,
     /// A node that is both the owner and a possible gateway. It gets one request for each role.
     second_request: Option<NodeId>,
 }
 
 impl DeliveryPlan {
-    fn part(&mut self, node: NodeId) -> &mut NodeRecipients {
+    fn recipients_for(&mut self, node: NodeId) -> &mut NodeRecipients {
         self.by_node.entry(node).or_default()
     }
 
@@ -78,7 +78,7 @@ impl DeliveryPlan {
     /// Returns a relay without the gateways that this node serves, if the device's shard has left this
     /// node since the plan was made.
     fn relay_after_move(&self, node_id: NodeId, topic: &str) -> Option<Relay> {
-        if !self.own_durable
+        if !self.own_topic_durable
             || !self
                 .deferred
                 .values()
@@ -91,10 +91,10 @@ impl DeliveryPlan {
             .iter()
             .filter(|(_, recipients)| recipients.own_topic == OwnTopicScope::Here);
         Some(Relay {
-            client: device_of(topic, self.relay.as_deref())?,
-            except: served
+            client: topic_device(topic, self.relay.as_deref())?,
+            excluded_gateways: served
                 .map(|(node, _)| *node)
-                .chain(self.own_clean.then_some(node_id))
+                .chain(self.own_topic_clean.then_some(node_id))
                 .collect(),
         })
     }
@@ -109,7 +109,7 @@ impl Routing {
         retained: Pending,
     ) -> Pending {
         let mut matches = RemoteMatches::default();
-        let losses = {
+        let shard_losses = {
             let table = self.routes.table.read();
             table.find(&message.topic, &mut matches);
             table.losses()
@@ -122,8 +122,8 @@ impl Routing {
         let scope = Scope {
             clean: true,
             durable: Shards::Of(&loaded_shards, Choice::AllBut(&skipped_shards)),
-            own_clean: plan.own_clean,
-            own_durable: plan.own_durable,
+            own_topic_clean: plan.own_topic_clean,
+            own_topic_durable: plan.own_topic_durable,
         };
         let mut shared = Vec::new();
         let publisher = message.publisher.as_ref();
@@ -135,7 +135,7 @@ impl Routing {
         self.defer_blocked_receivers(&loaded_shards, &message, &mut receivers, &mut plan);
 
         let first_lookup = FirstLookup {
-            losses,
+            shard_losses,
             dests: &matches.dests,
         };
         for candidate in matches.shared {
@@ -158,10 +158,12 @@ impl Routing {
         };
         let is_matched = !receivers.is_empty();
         let own_shard = own_session_shard(&envelope.message, &receivers);
-        let Enqueued { rows, mut queued } =
-            self.enqueue_in_order(self.routes.node_id, &envelope, receivers);
+        let Enqueued {
+            commits,
+            mut queued,
+        } = self.enqueue_in_order(self.routes.node_id, &envelope, receivers);
         let local = LocalCommits {
-            rows,
+            commits,
             own_shard,
             is_deferred: queued.outcome_if_ready().is_none(),
         };
@@ -181,7 +183,7 @@ impl Routing {
             Outcome::NoMatch
         };
         let late_groups = self.share_with_late_groups(&envelope, &shared, fallback);
-        let shared = self.share(&envelope.message, shared, retry_policy, fallback);
+        let shared = self.share_with_groups(&envelope.message, shared, retry_policy, fallback);
         let shared = shared.and(late_groups).and(queued);
         self.send(envelope, plan, local, is_matched)
             .and(shared)
@@ -199,14 +201,14 @@ impl Routing {
         for dest in &matches.dests {
             let shard = match dest {
                 Dest::Node(node) => {
-                    plan.part(*node).has_clean_sessions = true;
+                    plan.recipients_for(*node).has_clean_sessions = true;
                     continue;
                 },
                 Dest::Shard(shard) => *shard,
             };
             match self.route_to_shard(loaded_shards, shard, message.qos) {
                 ShardRoute::Local => continue, // the local router has them
-                ShardRoute::Remote(node) => plan.part(node).shards.push(shard),
+                ShardRoute::Remote(node) => plan.recipients_for(node).shards.push(shard),
                 ShardRoute::Unavailable => plan.defer(shard, Recipients::SESSIONS),
             }
             plan.skipped_shards.push(shard);
@@ -215,27 +217,28 @@ impl Routing {
         if DeviceTopics::may_cover(&message.topic) {
             self.plan_relay(&mut plan, &message.topic, &matches.gateways);
         }
-        if let Some(client) = device_of(&message.topic, plan.relay.as_deref()) {
-            if message.publisher.as_ref() == Some(&client) && self.is_clean_here(&client) {
+        if let Some(client) = topic_device(&message.topic, plan.relay.as_deref()) {
+            if message.publisher.as_ref() == Some(&client) && self.has_local_clean_session(&client)
+            {
                 // Common case: a device with a clean session publishes to its own topic, so its
                 // whole session is local.
-                plan.own_clean = true;
+                plan.own_topic_clean = true;
                 return plan;
             }
 
             let shard = self.common.shard_of(&client);
             match self.route_to_shard(loaded_shards, shard, message.qos) {
                 ShardRoute::Local => {
-                    plan.own_durable = true;
+                    plan.own_topic_durable = true;
                     match self.gateway_of(&client) {
-                        Some(node) if node == self.routes.node_id => plan.own_clean = true,
-                        Some(node) => plan.part(node).own_topic = OwnTopicScope::Here,
+                        Some(node) if node == self.routes.node_id => plan.own_topic_clean = true,
+                        Some(node) => plan.recipients_for(node).own_topic = OwnTopicScope::Here,
                         None => {},
                     }
                 },
                 ShardRoute::Remote(node) => {
                     let before = std::mem::replace(
-                        &mut plan.part(node).own_topic,
+                        &mut plan.recipients_for(node).own_topic,
                         OwnTopicScope::Everywhere,
                     );
                     plan.second_request = (before == OwnTopicScope::Here).then_some(node);
@@ -250,12 +253,12 @@ impl Routing {
     /// client is reached through its owner. A gateway that is blind, or finds a client ID at another
     /// level, gets the message directly. This node's own configuration plays no part.
     fn plan_relay(&self, plan: &mut DeliveryPlan, topic: &str, gateways: &[(NodeId, Option<u8>)]) {
-        plan.own_clean = true;
+        plan.own_topic_clean = true;
         let relay_level = gateways.iter().filter_map(|(_, level)| *level).min();
         let mut excluded_nodes = Vec::new();
         for (node, level) in gateways {
             if level.is_none() || *level != relay_level {
-                plan.part(*node).own_topic = OwnTopicScope::Here;
+                plan.recipients_for(*node).own_topic = OwnTopicScope::Here;
                 excluded_nodes.push(*node);
             }
         }
@@ -265,7 +268,7 @@ impl Routing {
             excluded_nodes.push(self.routes.node_id);
             plan.relay = Some(Arc::new(Relay {
                 client,
-                except: excluded_nodes,
+                excluded_gateways: excluded_nodes,
             }));
         }
     }
@@ -282,7 +285,7 @@ impl Routing {
         let mut matches = RemoteMatches::default();
         {
             let table = self.routes.table.read();
-            if table.losses() == first_lookup.losses {
+            if table.losses() == first_lookup.shard_losses {
                 return;
             }
             table.find(topic, &mut matches);
@@ -300,7 +303,8 @@ impl Routing {
             add_shared(candidate.filter, shared);
         }
 
-        let own_shard = device_of(topic, plan.relay.as_deref()).filter(|_| plan.own_durable);
+        let own_shard =
+            topic_device(topic, plan.relay.as_deref()).filter(|_| plan.own_topic_durable);
         let own_shard = own_shard.map(|device| self.common.shard_of(&device));
         if let Some(lost_shard) = own_shard.filter(|shard| !self.routes.is_loaded(*shard)) {
             plan.defer(lost_shard, Recipients::OWN);
@@ -329,7 +333,8 @@ impl Routing {
         }
 
         // The plan has already checked the shard of the topic's device.
-        let device = device_of(&message.topic, plan.relay.as_deref()).filter(|_| plan.own_durable);
+        let device =
+            topic_device(&message.topic, plan.relay.as_deref()).filter(|_| plan.own_topic_durable);
         receivers.retain(|Receiver { mailbox, .. }| {
             let is_blocked = mailbox.is_durable()
                 && blocked.contains(&mailbox.shard())
@@ -354,7 +359,7 @@ impl Routing {
         }
     }
 
-    fn is_clean_here(&self, client: &ClientId) -> bool {
+    fn has_local_clean_session(&self, client: &ClientId) -> bool {
         let session = self.connected.get(client);
         session.is_some_and(|session| !session.is_proxy() && session.is_connected())
     }
@@ -402,18 +407,20 @@ impl Routing {
             combined = combined.and(self.wait_for_owner(shard, recipients, &envelope));
         }
 
-        local_commits.rows.retain(
+        local_commits.commits.retain(
             |(_, pending)| !matches!(pending, Pending::Ready(outcome) if outcome.is_done()),
         );
         for (node, node_recipients) in &mut plan.by_node {
-            let volatile = node_recipients.volatile();
-            if !volatile.is_none() && self.routes.retry_queues.has_for_node(*node) {
+            let clean_recipients = node_recipients.clean_recipients();
+            if !clean_recipients.is_none() && self.routes.retry_queues.has_for_node(*node) {
                 // Do not overtake queued messages.
-                combined = combined.and(Pending::Ready(
-                    self.wait_for_node(*node, volatile, &envelope),
-                ));
+                combined = combined.and(Pending::Ready(self.wait_for_node(
+                    *node,
+                    clean_recipients,
+                    &envelope,
+                )));
                 node_recipients.has_clean_sessions = false;
-                if volatile.includes_device {
+                if clean_recipients.includes_device {
                     node_recipients.own_topic = OwnTopicScope::None;
                 }
             }
@@ -432,7 +439,7 @@ impl Routing {
                 }
             })
             .collect();
-        if deliveries.is_empty() && local_commits.rows.is_empty() {
+        if deliveries.is_empty() && local_commits.commits.is_empty() {
             return combined;
         }
 
@@ -478,12 +485,12 @@ enum ShardRoute {
 
 /// The result of the first table lookup.
 struct FirstLookup<'a> {
-    losses: u64,
+    shard_losses: u64,
     dests: &'a [Dest],
 }
 
 /// Returns the client through whose owner a topic is routed.
-pub(super) fn device_of(topic: &str, relay: Option<&Relay>) -> Option<ClientId> {
+pub(super) fn topic_device(topic: &str, relay: Option<&Relay>) -> Option<ClientId> {
     relay
         .map(|relay| relay.client.clone())
         .or_else(|| device_scope(topic).map(ClientId::from))
@@ -512,15 +519,15 @@ mod tests {
     fn the_next_owner_skips_the_gateway_that_the_former_owner_serves() {
         let topic = "umbel/devices/lamp/orders";
         let mut plan = DeliveryPlan {
-            own_durable: true,
+            own_topic_durable: true,
             ..DeliveryPlan::default()
         };
-        plan.part(NodeId(2)).own_topic = OwnTopicScope::Here;
-        plan.part(NodeId(3)).has_clean_sessions = true;
+        plan.recipients_for(NodeId(2)).own_topic = OwnTopicScope::Here;
+        plan.recipients_for(NodeId(3)).has_clean_sessions = true;
         assert_eq!(plan.relay_after_move(NodeId(1), topic), None);
 
         plan.defer(ShardId(0), Recipients::OWN);
         let relay = plan.relay_after_move(NodeId(1), topic).unwrap();
-        assert_eq!(relay.except, [NodeId(2)]);
+        assert_eq!(relay.excluded_gateways, [NodeId(2)]);
     }
 }

@@ -102,9 +102,9 @@ impl Envelope {
         Deliver {
             id: self.id,
             message: Arc::clone(&self.message),
-            clean: recipients.has_clean_sessions,
+            has_clean_sessions: recipients.has_clean_sessions,
             shards: recipients.shards.clone(),
-            own: match (&recipients.own_topic, &self.relay, &self.relay_id) {
+            own_topic: match (&recipients.own_topic, &self.relay, &self.relay_id) {
                 (OwnTopicScope::Everywhere, Some(relay), _) => {
                     OwnTopicScope::Relay(Arc::clone(relay))
                 },
@@ -128,7 +128,7 @@ struct Waiting {
 /// The outcome of one retry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryOutcome {
-    pub(super) count: u64,
+    pub(super) message_number: u64,
     pub(super) recipients: Recipients,
     pub(super) outcome: Outcome,
 }
@@ -252,7 +252,7 @@ impl RetryQueues {
     }
 
     /// Drops a queue and returns its messages.
-    pub(super) fn give_up(&self, target: RetryTarget) -> Vec<(Envelope, Recipients)> {
+    pub(super) fn remove_queue(&self, target: RetryTarget) -> Vec<(Envelope, Recipients)> {
         let mut map = self.0.lock();
         let queue = map.queues.remove(&target).unwrap_or_default();
         map.bytes -= queue.bytes;
@@ -364,7 +364,7 @@ impl RetryQueues {
         };
 
         for result in results {
-            let Some(waiting) = queue.waiting.get_mut(&result.count) else {
+            let Some(waiting) = queue.waiting.get_mut(&result.message_number) else {
                 continue;
             };
             let keeps_retrying = waiting.deadline > now || matches!(target, RetryTarget::Node(..));
@@ -382,7 +382,7 @@ impl RetryQueues {
                 let bytes = cost(&waiting.envelope.message);
                 queue.bytes -= bytes;
                 *total_bytes -= bytes;
-                queue.waiting.remove(&result.count);
+                queue.waiting.remove(&result.message_number);
             }
         }
 
@@ -392,7 +392,9 @@ impl RetryQueues {
         {
             for (_, expired) in queue
                 .waiting
-                .extract_if(last.count + 1.., |_, waiting| waiting.deadline <= now)
+                .extract_if(last.message_number + 1.., |_, waiting| {
+                    waiting.deadline <= now
+                })
             {
                 let bytes = cost(&expired.envelope.message);
                 queue.bytes -= bytes;

@@ -138,7 +138,7 @@ impl LocalFilters {
         if entry.count == 1 {
             // Clean sessions are always connected. Durable sessions report that separately.
             entry.connected = matches!(dest, Dest::Node(_));
-            self.changed(dest, route);
+            self.log_filter_change(dest, route);
         }
     }
 
@@ -160,7 +160,7 @@ impl LocalFilters {
         if filters.is_empty() {
             self.filters.remove(&dest);
         }
-        self.changed(dest, route);
+        self.log_filter_change(dest, route);
     }
 
     /// Sets whether a shared subscription has a connected member.
@@ -171,11 +171,11 @@ impl LocalFilters {
             .and_then(|filters| filters.get_mut(route));
         if let Some(entry) = entry.filter(|entry| entry.connected != connected) {
             entry.connected = connected;
-            self.changed(dest, route);
+            self.log_filter_change(dest, route);
         }
     }
 
-    fn changed(&mut self, dest: Dest, route: &Route) {
+    fn log_filter_change(&mut self, dest: Dest, route: &Route) {
         if self.claims.contains_key(&dest) {
             self.append(Change::Filter(dest, route.clone()));
         }
@@ -190,12 +190,12 @@ impl LocalFilters {
     }
 
     /// Returns the change with this version, if it is still in the log.
-    fn change(&self, version: u64) -> Option<&Change> {
+    fn change_at(&self, version: u64) -> Option<&Change> {
         let offset = usize::try_from(self.version.checked_sub(version)?).ok()?;
         self.log.get(self.log.len().checked_sub(offset + 1)?)
     }
 
-    fn item(&self, dest: Dest, route: &Route) -> RouteUpdate {
+    fn route_update(&self, dest: Dest, route: &Route) -> RouteUpdate {
         let entry = self
             .filters
             .get(&dest)
@@ -246,7 +246,7 @@ impl Cursor {
     pub(super) fn read(&mut self, local: &LocalFilters) -> Option<UpdateBatch> {
         let mut is_first = false;
         if !self.has_started
-            || self.read_version < local.version && local.change(self.read_version + 1).is_none()
+            || self.read_version < local.version && local.change_at(self.read_version + 1).is_none()
         {
             is_first = true;
             self.has_started = true;
@@ -317,7 +317,7 @@ impl Cursor {
         remaining_bytes: &mut usize,
     ) -> bool {
         let Some(change) = local
-            .change(self.read_version + 1)
+            .change_at(self.read_version + 1)
             .filter(|_| self.read_version < local.version)
         else {
             return false;
@@ -328,7 +328,7 @@ impl Cursor {
             Change::Claim(dest, term) => self.dumps.push_back(dump(*dest, *term)),
             Change::Filter(dest, route) if local.claims.contains_key(dest) => {
                 *remaining_bytes = remaining_bytes.saturating_sub(route.size());
-                items.push(local.item(*dest, route));
+                items.push(local.route_update(*dest, route));
             },
             Change::Filter(..) => {},
         }

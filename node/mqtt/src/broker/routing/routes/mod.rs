@@ -1,6 +1,6 @@
 //! Cluster-wide routing.
 //!
-//! Each node advertises its sessions' filters to every other node ([`local`], [`advertise`]) and
+//! Each node advertises its sessions' filters to every other node ([`local_filters`], [`advertise`]) and
 //! stores theirs ([`table`]). A publish is sent once to each node that may have a subscriber
 //! ([`forward`]). Failed deliveries are retried at the shard's next owner, or when an unreachable
 //! node returns ([`deferred`]).
@@ -64,7 +64,7 @@ pub(crate) type LoadedShards = BTreeMap<ShardId, Term>;
 pub(crate) struct Routes {
     node_id: NodeId,
     boot: Boot,
-    local: Mutex<local::LocalFilters>,
+    local_filters: Mutex<local::LocalFilters>,
     /// The latest version of `local`.
     version: watch::Sender<u64>,
     table: RwLock<table::RouteTable>,
@@ -75,9 +75,9 @@ pub(crate) struct Routes {
     /// Copy-on-write, so that callers can keep a consistent snapshot.
     loaded_shards: RwLock<Arc<LoadedShards>>,
     retry_queues: lanes::RetryQueues,
-    pub(super) recent: dedup::RecentDeliveries,
+    pub(super) recent_deliveries: dedup::RecentDeliveries,
     relays: dedup::RecentRelays,
-    topics: retain::TopicQueues,
+    topic_queues: retain::TopicQueues,
     lookups: lookups::RetainedLookups,
     in_progress: progress::DeliveriesInProgress,
     message_counter: AtomicU64,
@@ -98,21 +98,21 @@ impl Routes {
         } else {
             common.ledger.shards()
         };
-        let mut local = local::LocalFilters::default();
-        local.claim(Dest::Node(node_id), Term::default());
+        let mut local_filters = local::LocalFilters::default();
+        local_filters.claim(Dest::Node(node_id), Term::default());
 
         Self {
             node_id,
             boot,
-            version: watch::Sender::new(local.version()),
-            local: Mutex::new(local),
+            version: watch::Sender::new(local_filters.version()),
+            local_filters: Mutex::new(local_filters),
             table: RwLock::new(table::RouteTable::new(node_id, shards, ENTRIES_MAX)),
             acked_versions: watch::Sender::default(),
             loaded_shards: RwLock::default(),
             retry_queues: lanes::RetryQueues::default(),
-            recent: dedup::RecentDeliveries::default(),
+            recent_deliveries: dedup::RecentDeliveries::default(),
             relays: dedup::RecentRelays::default(),
-            topics: retain::TopicQueues::default(),
+            topic_queues: retain::TopicQueues::default(),
             lookups: lookups::RetainedLookups::default(),
             in_progress: progress::DeliveriesInProgress::default(),
             sweep_trigger: Arc::default(),
@@ -132,8 +132,8 @@ impl Routes {
     }
 
     /// Changes the local subscriptions and wakes the advertisers. Returns the new version.
-    fn change(&self, change: impl FnOnce(&mut local::LocalFilters)) -> u64 {
-        let mut local = self.local.lock();
+    fn change_local_filters(&self, change: impl FnOnce(&mut local::LocalFilters)) -> u64 {
+        let mut local = self.local_filters.lock();
         change(&mut local);
         let version = local.version();
         drop(local);

@@ -44,7 +44,7 @@ impl Routing {
         self.routes
             .change_table(|table| table.on_shard_gained(shard, term));
         self.routes
-            .change(|local| local.claim(Dest::Shard(shard), term));
+            .change_local_filters(|local| local.claim(Dest::Shard(shard), term));
     }
 
     /// Prepares to unload the durable sessions of a shard. Until a filter is in the table, a message
@@ -54,7 +54,8 @@ impl Routing {
             return;
         }
         let dest = Dest::Shard(shard);
-        self.routes.change(|local| local.remove_claim(dest));
+        self.routes
+            .change_local_filters(|local| local.remove_claim(dest));
         let mut after = None;
         while let Some(last) = self.copy_to_table(shard, after.as_ref()) {
             after = Some(last);
@@ -62,7 +63,7 @@ impl Routing {
         }
 
         Arc::make_mut(&mut *self.routes.loaded_shards.write()).remove(&shard);
-        self.routes.recent.forget(dest);
+        self.routes.recent_deliveries.forget(dest);
         self.common.receipts.unload(shard);
         let mut after = String::new();
         while let Some(last) = self.retained.unload_shard(shard, &after) {
@@ -74,10 +75,10 @@ impl Routing {
 
     /// Copies one slice. Returns its last route if there may be more.
     fn copy_to_table(&self, shard: ShardId, after: Option<&Route>) -> Option<Route> {
-        let local = self.routes.local.lock();
+        let local = self.routes.local_filters.lock();
         let routes = || local.filters_of(Dest::Shard(shard), after);
         self.routes
-            .change_table(|table| table.lost(shard, routes().take(SLICE)));
+            .change_table(|table| table.on_shard_lost(shard, routes().take(SLICE)));
         routes().nth(SLICE - 1).map(|(last, _)| last.clone())
     }
 }

@@ -84,7 +84,7 @@ enum Added {
 }
 
 impl TopicQueues {
-    fn holds(&self, topic: &str) -> bool {
+    fn has_queue(&self, topic: &str) -> bool {
         self.count.load(Ordering::Acquire) > 0 && self.queues.lock().topics.contains_key(topic)
     }
 
@@ -162,12 +162,12 @@ impl Routing {
         let is_retained_remotely = message.retain
             && allows_retained(&message.topic)
             && !self.is_retained_locally(&message.topic);
-        if !is_retained_remotely && !self.routes.topics.holds(&message.topic) {
+        if !is_retained_remotely && !self.routes.topic_queues.has_queue(&message.topic) {
             return Err(message);
         }
 
         let topic = message.topic.clone();
-        Ok(match self.routes.topics.add(message, retry_policy) {
+        Ok(match self.routes.topic_queues.add(message, retry_policy) {
             Added::Behind(pending) => pending,
             Added::First(pending) => {
                 tokio::spawn(critical(
@@ -185,7 +185,7 @@ impl Routing {
                 )
             },
             Added::Full(_) => self
-                .or_route_again(Outcome::QuotaExceeded, retry_policy)
+                .settle_or_reroute(Outcome::QuotaExceeded, retry_policy)
                 .into(),
         })
     }
@@ -287,7 +287,7 @@ impl Routing {
             .request(node, request, FORWARD_TIMEOUT)
             .await
         {
-            Ok(PeerResponse::Routes(words::RouteResponse::Kept(outcome))) => {
+            Ok(PeerResponse::Routes(words::RouteResponse::Retained(outcome))) => {
                 Ok(Some(Outcome::from(outcome))
                     .filter(|outcome| *outcome != Outcome::QuotaExceeded))
             },
@@ -331,14 +331,16 @@ impl Routing {
                 return Err("the shard is not loaded on this node".to_owned());
             };
             let Some(pending) = pending else {
-                return Ok(words::RouteResponse::Kept(Outcome::QuotaExceeded.into()));
+                return Ok(words::RouteResponse::Retained(
+                    Outcome::QuotaExceeded.into(),
+                ));
             };
 
             let outcome = pending.outcome().await;
             if is_upgraded && outcome == Outcome::QuotaExceeded {
                 return Ok(words::RouteResponse::RetainRejected);
             }
-            Ok(words::RouteResponse::Kept(outcome.into()))
+            Ok(words::RouteResponse::Retained(outcome.into()))
         })
     }
 
@@ -366,7 +368,7 @@ impl Routing {
                 break;
             }
             if request.shards.contains(&ShardId::for_key(&topic, shards)) {
-                let message = if request.committed {
+                let message = if request.committed_only {
                     self.retained.get(&topic, now)
                 } else {
                     self.retained.latest(&topic, now)
@@ -381,11 +383,11 @@ impl Routing {
 
         // Check after reading, so that a shard lost meanwhile is not included.
         let unserved_shards = request.shards.iter().filter(|shard| !is_served(shard));
-        page.refused = unserved_shards.copied().collect();
-        if !page.refused.is_empty() {
+        page.unserved_shards = unserved_shards.copied().collect();
+        if !page.unserved_shards.is_empty() {
             page.messages.retain(|message| {
                 !page
-                    .refused
+                    .unserved_shards
                     .contains(&ShardId::for_key(&message.topic, shards))
             });
         }
@@ -438,7 +440,7 @@ async fn drain_topic(routing: Weak<Routing>, topic: String) {
         let Some(routing) = routing.upgrade() else {
             return;
         };
-        let Some((message, retry_policy)) = routing.routes.topics.first(&topic) else {
+        let Some((message, retry_policy)) = routing.routes.topic_queues.first(&topic) else {
             return;
         };
 
@@ -456,16 +458,18 @@ async fn drain_topic(routing: Weak<Routing>, topic: String) {
         let is_full = retain_outcome == Outcome::QuotaExceeded;
         let is_final = is_never_resent(&message, retry_policy);
         let pending = if is_full && !is_final && is_held_back {
-            routing.or_route_again(retain_outcome, retry_policy).into()
+            routing
+                .settle_or_reroute(retain_outcome, retry_policy)
+                .into()
         } else {
             if is_full && is_final {
                 routing.common.report_not_retained(&message);
             }
-            let retain_outcome = routing.or_route_again(retain_outcome, RetryPolicy::RetainOnly);
+            let retain_outcome = routing.settle_or_reroute(retain_outcome, RetryPolicy::RetainOnly);
             routing.fan_out(message, retry_policy, retain_outcome.into())
         };
 
-        let (completer, has_more) = routing.routes.topics.pop_finished(&topic);
+        let (completer, has_more) = routing.routes.topic_queues.pop_finished(&topic);
         if let Some(completer) = completer {
             drop(start(Box::pin(async move {
                 completer.settle(pending.settled().await);

@@ -11,13 +11,13 @@ use umbel_core::{
 use super::{
     LoadedShards,
     dedup::DedupKey,
-    forward::{NodeRecipients, device_of},
+    forward::{NodeRecipients, topic_device},
     lanes::Envelope,
 };
 use crate::broker::{
     peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RelayId, RouteResponse},
     receipts::Origin,
-    resend::source_of,
+    resend::resend_source,
     retry::RetryPolicy,
     routing::{
         Routing,
@@ -61,7 +61,7 @@ impl Routing {
         from: NodeId,
         deliver: &Deliver,
     ) -> PendingDelivery {
-        self.follow_late_delta(from, deliver);
+        self.resend_after_late_delta(from, deliver);
         self.serve_delivery(from, deliver)
     }
 
@@ -77,7 +77,7 @@ impl Routing {
                 ..Scope::ALL
             };
             let (matched, enqueued) = self.deliver_local(self.routes.node_id, &envelope, &scope);
-            return Pending::Ready(matched).and(enqueued.all());
+            return Pending::Ready(matched).and(enqueued.into_pending());
         }
 
         let deliver = envelope.deliver(&NodeRecipients {
@@ -88,9 +88,9 @@ impl Routing {
     }
 
     /// Schedules the current delta behind one from a former owner, which may be outdated.
-    fn follow_late_delta(&self, from: NodeId, deliver: &Deliver) {
-        if deliver.own != OwnTopicScope::None
-            && let Some((device, missed @ Missed::Delta(_))) = source_of(&deliver.message)
+    fn resend_after_late_delta(&self, from: NodeId, deliver: &Deliver) {
+        if deliver.own_topic != OwnTopicScope::None
+            && let Some((device, missed @ Missed::Delta(_))) = resend_source(&deliver.message)
         {
             let shard = self.common.shard_of(&device.clone().into());
             let is_from_owner = self
@@ -128,10 +128,10 @@ impl Routing {
         };
 
         let scope = Scope {
-            clean: request.clean && self.is_first(request, sessions_key),
+            clean: request.has_clean_sessions && self.is_first_delivery(request, sessions_key),
             durable: Shards::Of(&loaded_shards, Choice::Only(&fresh_shards)),
-            own_clean: own_route.is_local,
-            own_durable: own_route.shard.is_some(),
+            own_topic_clean: own_route.is_local,
+            own_topic_durable: own_route.shard.is_some(),
         };
         let envelope = Envelope::from(request);
         let (match_outcome, enqueued) = self.deliver_local(from, &envelope, &scope);
@@ -142,7 +142,7 @@ impl Routing {
             if !self.is_served(&loaded_shards, shard) {
                 return Pending::Ready(Outcome::Unavailable);
             }
-            let rows = enqueued.rows.iter().filter(|(other, _)| *other == shard);
+            let rows = enqueued.commits.iter().filter(|(other, _)| *other == shard);
             rows.fold(Pending::Ready(match_outcome), |combined, (_, commit)| {
                 combined.and(commit.clone())
             })
@@ -150,7 +150,9 @@ impl Routing {
         let remember_outcome = |shard: ShardId, key: DedupKey, outcome: &Pending| {
             if needs_dedup {
                 let dest = Dest::Shard(shard);
-                self.routes.recent.remember(dest, key, outcome.clone());
+                self.routes
+                    .recent_deliveries
+                    .remember(dest, key, outcome.clone());
             }
         };
 
@@ -187,7 +189,7 @@ impl Routing {
         }
         match self
             .routes
-            .recent
+            .recent_deliveries
             .outcome(Dest::Shard(shard), key)
             .filter(|_| needs_dedup)
         {
@@ -197,13 +199,13 @@ impl Routing {
     }
 
     /// Returns whether the message is new for clean sessions. A lost response causes a retry.
-    fn is_first(&self, deliver: &Deliver, key: DedupKey) -> bool {
+    fn is_first_delivery(&self, deliver: &Deliver, key: DedupKey) -> bool {
         if deliver.message.qos == Qos::AtMostOnce {
             return true;
         }
         let dest = Dest::Node(self.routes.node_id);
         self.routes
-            .recent
+            .recent_deliveries
             .remember(dest, key, Pending::Ready(Outcome::Done))
     }
 
@@ -223,11 +225,11 @@ impl Routing {
         deliver: &Deliver,
         key: &DedupKey,
     ) -> Result<OwnTopicRoute, Pending> {
-        let relay = match &deliver.own {
+        let relay = match &deliver.own_topic {
             OwnTopicScope::None => return Ok(OwnTopicRoute::default()),
             OwnTopicScope::Here => {
                 return Ok(OwnTopicRoute {
-                    is_local: self.is_first(deliver, *key),
+                    is_local: self.is_first_delivery(deliver, *key),
                     ..OwnTopicRoute::default()
                 });
             },
@@ -241,7 +243,7 @@ impl Routing {
             OwnTopicScope::Relay(relay) => Some(&**relay),
         };
 
-        let Some(client) = device_of(&deliver.message.topic, relay) else {
+        let Some(client) = topic_device(&deliver.message.topic, relay) else {
             return Ok(OwnTopicRoute::default());
         };
         let shard = self.common.shard_of(&client);
@@ -253,11 +255,15 @@ impl Routing {
         }
 
         // An attempt whose commit failed has already reached a clean session.
-        let is_retry = needs_dedup && self.routes.recent.contains(Dest::Shard(shard), key);
+        let is_retry = needs_dedup
+            && self
+                .routes
+                .recent_deliveries
+                .contains(Dest::Shard(shard), key);
         let node = self
             .gateway_of(&client)
             .filter(|_| !is_retry)
-            .filter(|node| relay.is_none_or(|relay| !relay.except.contains(node)));
+            .filter(|node| relay.is_none_or(|relay| !relay.excluded_gateways.contains(node)));
         Ok(OwnTopicRoute {
             shard: Some(shard),
             is_local: node == Some(self.routes.node_id)
@@ -290,7 +296,11 @@ impl Routing {
             let mut keys = [false, true]
                 .into_iter()
                 .map(|is_own_topic| (from, envelope.id, is_own_topic));
-            keys.any(|key| self.routes.recent.contains(Dest::Shard(shard), &key))
+            keys.any(|key| {
+                self.routes
+                    .recent_deliveries
+                    .contains(Dest::Shard(shard), &key)
+            })
         };
         if message.qos > Qos::AtMostOnce {
             receivers.retain(|receiver| {

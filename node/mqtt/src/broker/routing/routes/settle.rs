@@ -8,7 +8,7 @@ use umbel_core::ids::{NodeId, ShardId};
 use umbel_storage::PeerError;
 
 use super::{
-    forward::{NodeRecipients, device_of},
+    forward::{NodeRecipients, topic_device},
     lanes::{Envelope, Recipients, Reservation},
     progress::final_response,
 };
@@ -28,7 +28,7 @@ use crate::broker::{
 #[derive(Debug, Default)]
 pub(super) struct LocalCommits {
     /// The rows of a message, by shard.
-    pub(super) rows: Vec<(ShardId, Pending)>,
+    pub(super) commits: Vec<(ShardId, Pending)>,
     /// The shard with a row for the topic's own device.
     pub(super) own_shard: Option<ShardId>,
     /// The message is a running broadcast, or waits for one.
@@ -73,12 +73,12 @@ impl Routing {
         local_commits: LocalCommits,
         deliveries: Vec<RemoteDelivery>,
     ) -> Settled {
-        let device = device_of(&envelope.message.topic, envelope.relay.as_deref());
+        let device = topic_device(&envelope.message.topic, envelope.relay.as_deref());
         let own_shard = device.map(|client| self.common.shard_of(&client));
         let own_topic_shard = local_commits.own_shard;
         let is_deferred = local_commits.is_deferred;
 
-        let rows = merge_by_shard(local_commits.rows)
+        let commits = merge_by_shard(local_commits.commits)
             .into_iter()
             .map(|(shard, pending)| {
                 let routing = &self;
@@ -90,7 +90,7 @@ impl Routing {
                     let mut failures = Failed::default();
                     let outcome = envelope.retry_policy.classify(pending.outcome().await);
                     if !outcome.is_done() && routing.routes.is_loaded(shard) {
-                        routing.routes.recent.remember_failure(
+                        routing.routes.recent_deliveries.remember_failure(
                             Dest::Shard(shard),
                             (routing.routes.node_id, envelope.id, false),
                         );
@@ -101,8 +101,11 @@ impl Routing {
                         includes_device: own_topic_shard == Some(shard),
                     };
                     let outcome = failures.record(shard, recipients, outcome);
-                    Settled::new(outcome)
-                        .and(routing.try_again(envelope, failures, reservations).await)
+                    Settled::new(outcome).and(
+                        routing
+                            .retry_failed_shards(envelope, failures, reservations)
+                            .await,
+                    )
                 }
             });
 
@@ -136,7 +139,8 @@ impl Routing {
                     let response =
                         final_response(&*routing.common.peers, node, envelope.id, first_response)
                             .await;
-                    let is_lost = response.is_err() && !node_recipients.volatile().is_none();
+                    let is_lost =
+                        response.is_err() && !node_recipients.clean_recipients().is_none();
                     let mut outcome = evaluate_response(
                         &node_recipients,
                         response,
@@ -147,18 +151,21 @@ impl Routing {
                     if is_lost {
                         outcome = outcome.and(routing.wait_for_node(
                             node,
-                            node_recipients.volatile(),
+                            node_recipients.clean_recipients(),
                             envelope,
                         ));
                     }
-                    Settled::new(outcome)
-                        .and(routing.try_again(envelope, failures, reservations).await)
+                    Settled::new(outcome).and(
+                        routing
+                            .retry_failed_shards(envelope, failures, reservations)
+                            .await,
+                    )
                 }
             },
         );
 
-        let (rows, deliveries) = tokio::join!(join_all(rows), join_all(deliveries));
-        let results = rows.into_iter().chain(deliveries);
+        let (commits, deliveries) = tokio::join!(join_all(commits), join_all(deliveries));
+        let results = commits.into_iter().chain(deliveries);
         results.fold(Settled::new(Outcome::NoMatch), Settled::and)
     }
 
@@ -170,7 +177,7 @@ impl Routing {
         self.routes.retry_queues.reserve(shard, node, term)
     }
 
-    async fn try_again(
+    async fn retry_failed_shards(
         self: &Arc<Self>,
         envelope: &Envelope,
         failed: Failed,

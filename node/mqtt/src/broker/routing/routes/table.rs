@@ -53,7 +53,7 @@ struct StreamPosition {
 #[derive(Clone, Copy, Debug)]
 struct Source {
     /// The node that advertises it.
-    from: NodeId,
+    advertiser: NodeId,
     term: Term,
     generation: Generation,
     /// Entries of older generations are stale.
@@ -61,7 +61,7 @@ struct Source {
     /// A full snapshot has been received.
     is_complete: bool,
     /// The node has too many filters to track, so it receives every message.
-    is_coarse: bool,
+    is_untracked: bool,
     entries: usize,
     /// Entries of this generation.
     fresh_entries: usize,
@@ -140,7 +140,7 @@ impl RouteTable {
             generation: Generation::default(),
             shard_losses: 0,
         };
-        table.update_blind();
+        table.update_flood_dests();
         table
     }
 
@@ -247,11 +247,11 @@ impl RouteTable {
 
     /// Returns whether every destination has sent a full snapshot.
     pub(in crate::broker) fn is_complete(&self) -> bool {
-        self.incomplete().next().is_none()
+        self.incomplete_dests().next().is_none()
     }
 
     /// Returns the destinations that have not sent a full snapshot.
-    pub(in crate::broker) fn incomplete(&self) -> impl Iterator<Item = Dest> {
+    pub(in crate::broker) fn incomplete_dests(&self) -> impl Iterator<Item = Dest> {
         let flood_dests = self.flood_dests.iter().copied();
         flood_dests.filter(|dest| {
             self.sources
@@ -291,7 +291,7 @@ impl RouteTable {
         };
         self.connected = nodes_with(Reachability::Connected);
         self.dead_nodes = nodes_with(Reachability::Gone);
-        self.update_blind();
+        self.update_flood_dests();
     }
 
     /// Removes the filters of one incarnation of a node. Its next advertisement is rejected as a
@@ -299,7 +299,7 @@ impl RouteTable {
     pub(super) fn forget(&mut self, node: NodeId, boot: Boot) {
         if self.boot_of(node) == Some(boot) {
             self.forget_all(&[node]);
-            self.update_blind();
+            self.update_flood_dests();
         }
     }
 
@@ -333,19 +333,19 @@ impl RouteTable {
             .sources
             .insert(dest, source)
             .map_or(0, |old| old.entries);
-        self.update_blind();
+        self.update_flood_dests();
     }
 
     /// Records that a shard left this node. Its current filters apply until the next owner
     /// advertises.
-    pub(super) fn lost<'a>(
+    pub(super) fn on_shard_lost<'a>(
         &mut self,
         shard: ShardId,
         routes: impl IntoIterator<Item = (&'a Route, bool)>,
     ) {
         let dest = Dest::Shard(shard);
         let source = self.sources.get(&dest);
-        if source.is_none_or(|source| source.from != self.node_id) {
+        if source.is_none_or(|source| source.advertiser != self.node_id) {
             return;
         }
 
@@ -359,7 +359,7 @@ impl RouteTable {
                 connected,
             );
         }
-        self.update_blind();
+        self.update_flood_dests();
     }
 
     pub(super) const fn has_stale(&self) -> bool {
@@ -393,10 +393,10 @@ impl RouteTable {
     }
 
     /// Recomputes the blind destinations.
-    fn update_blind(&mut self) {
+    fn update_flood_dests(&mut self) {
         let is_tracked = |dest: &Dest| {
             let source = self.sources.get(dest);
-            source.is_some_and(|source| source.is_complete && !source.is_coarse)
+            source.is_some_and(|source| source.is_complete && !source.is_untracked)
         };
         let shards = (0..self.shards).map(|shard| Dest::Shard(ShardId(shard)));
         let nodes = self.connected.iter().map(|node| Dest::Node(*node));
@@ -413,20 +413,20 @@ impl RouteTable {
 }
 
 impl Source {
-    const fn new(from: NodeId, term: Term, generation: Generation) -> Self {
+    const fn new(advertiser: NodeId, term: Term, generation: Generation) -> Self {
         Self {
-            from,
+            advertiser,
             term,
             generation,
             oldest_generation: generation,
             is_complete: false,
-            is_coarse: false,
+            is_untracked: false,
             entries: 0,
             fresh_entries: 0,
         }
     }
 
-    fn is_of(&self, from: NodeId, term: Term) -> bool {
-        self.from == from && self.term == term
+    fn is_advertised_by(&self, from: NodeId, term: Term) -> bool {
+        self.advertiser == from && self.term == term
     }
 }

@@ -46,13 +46,13 @@ enum MemberLocation {
 struct MemberLookup {
     placements: Vec<MemberPlacement<MemberLocation>>,
     /// The table's shard loss counter at the time of the lookup.
-    losses: u64,
+    shard_losses: u64,
 }
 
 impl Routing {
     /// Delivers a message to one member of each group, synchronously where possible. A group
     /// without members yields `fallback`, the outcome of the other deliveries.
-    pub(super) fn share(
+    pub(super) fn share_with_groups(
         self: &Arc<Self>,
         message: &Arc<Message>,
         filters: Vec<Filter>,
@@ -108,7 +108,7 @@ impl Routing {
                 return Settled::FAILED;
             }
 
-            Settled::or_retry(outcome, move |_| {
+            Settled::with_retry(outcome, move |_| {
                 self.share_with_group(envelope, filter, fallback)
             })
         }))
@@ -152,13 +152,13 @@ impl Routing {
             late_groups.retain(|filter| !known_groups.contains(filter));
             known_groups.extend_from_slice(&late_groups);
 
-            let shared = self.share(
+            let shared = self.share_with_groups(
                 &envelope.message,
                 late_groups,
                 envelope.retry_policy,
                 fallback,
             );
-            let unknown_groups = Settled::or_retry(snapshots, move |_| {
+            let unknown_groups = Settled::with_retry(snapshots, move |_| {
                 self.await_late_groups(envelope, known_groups, fallback)
             });
             shared.settled().await.and(unknown_groups)
@@ -173,12 +173,13 @@ impl Routing {
             Dest::Shard(_) => retry_policy.owner_timeout(),
             Dest::Node(_) => RetryPolicy::Never.owner_timeout(),
         };
-        while self.routes.table().incomplete().map(timeout).max() > Some(started_at.elapsed()) {
+        while self.routes.table().incomplete_dests().map(timeout).max() > Some(started_at.elapsed())
+        {
             time::sleep(RETRY_DELAY).await;
         }
 
         let is_shard = |dest| matches!(dest, Dest::Shard(_));
-        if self.routes.table().incomplete().any(is_shard) {
+        if self.routes.table().incomplete_dests().any(is_shard) {
             Outcome::Unavailable
         } else {
             Outcome::NoMatch
@@ -316,7 +317,9 @@ impl Routing {
             let failure = match search.outcome() {
                 SearchOutcome::Taken => return Outcome::Done,
                 SearchOutcome::Unconfirmed => return Outcome::Unavailable,
-                SearchOutcome::NoMember if self.has_seen_all(&lookup) => return Outcome::NoMatch,
+                SearchOutcome::NoMember if self.is_lookup_complete(&lookup) => {
+                    return Outcome::NoMatch;
+                },
                 SearchOutcome::NoMember | SearchOutcome::Undecided => Outcome::Unavailable,
                 SearchOutcome::Full => Outcome::QuotaExceeded,
             };
@@ -325,7 +328,7 @@ impl Routing {
             // one either.
             let expects_capacity =
                 || !envelope.retry_policy.retries() && self.has_connected_member(filter);
-            let is_final = failure == Outcome::QuotaExceeded && self.has_seen_all(&lookup);
+            let is_final = failure == Outcome::QuotaExceeded && self.is_lookup_complete(&lookup);
             if is_final && !expects_capacity() || Instant::now() >= deadline {
                 return failure;
             }
@@ -335,7 +338,7 @@ impl Routing {
 
     fn locate_members(&self, filter: &Filter) -> MemberLookup {
         // Read the table first: an acquired shard enters the router before it leaves the table.
-        let (mut placements, losses) = {
+        let (mut placements, shard_losses) = {
             let table = self.routes.table();
             let members = table
                 .members(filter)
@@ -353,7 +356,10 @@ impl Routing {
                 connected,
             });
         }
-        MemberLookup { placements, losses }
+        MemberLookup {
+            placements,
+            shard_losses,
+        }
     }
 
     /// Returns whether a member is connected, and so may soon have capacity.
@@ -367,9 +373,9 @@ impl Routing {
     }
 
     /// Returns whether the lookup was complete. A shard that left meanwhile may be in neither list.
-    fn has_seen_all(&self, lookup: &MemberLookup) -> bool {
+    fn is_lookup_complete(&self, lookup: &MemberLookup) -> bool {
         let table = self.routes.table();
-        table.losses() == lookup.losses && table.is_complete()
+        table.losses() == lookup.shard_losses && table.is_complete()
     }
 
     fn node_of(&self, dest: Dest) -> Option<NodeId> {

@@ -66,8 +66,13 @@ impl Offer<'_> {
         if let Dest::Node(node) = self.dest
             && let Some(boot) = self.routing.boot_for_backup(node)
         {
-            let backup = Delivery::copy_of(self.envelope, Arc::new(self.filter.clone()).into());
-            if !self.routing.shared_backups.keep(node, id, boot, backup) {
+            let backup =
+                Delivery::from_envelope(self.envelope, Arc::new(self.filter.clone()).into());
+            if !self
+                .routing
+                .shared_backups
+                .try_insert(node, id, boot, backup)
+            {
                 return OfferResult::Full;
             }
             incarnation = Some((node, boot));
@@ -88,8 +93,8 @@ impl Offer<'_> {
             Some(BackupState::Offering) if is_alive => result,
             // A clean session ends with its node, so the search must continue, even at QoS 2.
             Some(BackupState::Offering | BackupState::NodeLost) => {
-                let may_have_it = matches!(result, OfferResult::Taken | OfferResult::Unknown);
-                metrics::possible_duplicates(DuplicateCause::MemberLost, may_have_it.into());
+                let may_be_delivered = matches!(result, OfferResult::Taken | OfferResult::Unknown);
+                metrics::possible_duplicates(DuplicateCause::MemberLost, may_be_delivered.into());
                 OfferResult::Unavailable
             },
         }

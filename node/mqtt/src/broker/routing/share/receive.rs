@@ -87,7 +87,7 @@ impl Routing {
 
         let needs_dedup = envelope.message.qos > Qos::AtMostOnce;
         let key = (from, pick.id, false);
-        let previous = self.routes.recent.outcome(pick.dest, &key);
+        let previous = self.routes.recent_deliveries.outcome(pick.dest, &key);
         if let Some(previous) = previous.filter(|_| needs_dedup) {
             return Ok(LocalOffer::Accepted(pick.dest, previous));
         }
@@ -110,7 +110,9 @@ impl Routing {
         if let LocalOffer::Accepted(_, pending) = &offer
             && needs_dedup
         {
-            self.routes.recent.remember(pick.dest, key, pending.clone());
+            self.routes
+                .recent_deliveries
+                .remember(pick.dest, key, pending.clone());
         }
         Ok(offer)
     }
@@ -120,7 +122,7 @@ impl Routing {
     fn min_readiness(&self, pick: &Pick) -> MemberReadiness {
         let is_final = pick.message.qos == Qos::AtMostOnce
             || self.common.nodes.oldest_release() < Release::V0_2;
-        match (pick.absent_too, is_final) {
+        match (pick.includes_offline, is_final) {
             (true, _) => MemberReadiness::Offline,
             (false, true) => MemberReadiness::Busy,
             (false, false) => MemberReadiness::Free,
@@ -135,7 +137,7 @@ impl Envelope {
             message: Arc::clone(&self.message),
             filter: filter.as_str().to_owned(),
             dest,
-            absent_too: include_offline,
+            includes_offline: include_offline,
             should_retry: self.retry_policy.retries(),
         }
     }

@@ -73,7 +73,13 @@ pub(crate) struct SharedBackups {
 
 impl SharedBackups {
     /// Stores a backup. Returns false if the limit is reached. Otherwise [`Self::end_offer`] must follow.
-    pub(super) fn keep(&self, node: NodeId, id: MessageId, boot: Boot, delivery: Delivery) -> bool {
+    pub(super) fn try_insert(
+        &self,
+        node: NodeId,
+        id: MessageId,
+        boot: Boot,
+        delivery: Delivery,
+    ) -> bool {
         let backup = Backup {
             state: BackupState::Offering,
             boot,
@@ -138,7 +144,7 @@ impl SharedBackups {
     }
 
     /// Takes the backups for members on failed nodes. Only marks those whose offer is running.
-    fn lost(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
+    fn take_lost(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
         let mut backups = self.backups.lock();
         let BackupMap { nodes, bytes } = &mut *backups;
         let mut lost = Vec::new();
@@ -185,7 +191,7 @@ impl Routing {
 
     /// Takes the messages of members on failed nodes, for redelivery.
     pub(crate) fn reclaim(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
-        let lost = self.shared_backups.lost(is_lost);
+        let lost = self.shared_backups.take_lost(is_lost);
         metrics::possible_duplicates(DuplicateCause::MemberLost, lost.len());
         if !lost.is_empty() {
             tracing::info!(
@@ -280,7 +286,7 @@ async fn report_acks(routing: Weak<Routing>, node: NodeId) {
 
             if matches!(
                 response.await,
-                Ok(PeerResponse::Routes(words::RouteResponse::Heard))
+                Ok(PeerResponse::Routes(words::RouteResponse::Acknowledged))
             ) {
                 break;
             }
@@ -291,7 +297,7 @@ async fn report_acks(routing: Weak<Routing>, node: NodeId) {
 
 impl Delivery {
     /// Builds a backup that is not tied to a particular member.
-    pub(super) fn copy_of(envelope: &Envelope, share: Share) -> Self {
+    pub(super) fn from_envelope(envelope: &Envelope, share: Share) -> Self {
         Self {
             sequence: 0,
             message: Arc::clone(&envelope.message),

@@ -72,10 +72,10 @@ impl Latest {
     }
 
     /// Returns whether this or a later message of the topic arrived live after position `since`.
-    pub(super) fn covers(&self, retained: &Message, since: u64) -> bool {
+    pub(super) fn covers(&self, retained: &Message, start_position: u64) -> bool {
         self.topics.get(&retained.topic).is_some_and(|entry| {
             entry.backfilled.is_none()
-                && entry.position > since
+                && entry.position > start_position
                 && entry.received_at >= retained.received_at
         })
     }

@@ -91,7 +91,7 @@ impl Sessions {
             shards: cursor.shards.clone(),
             after: cursor.after,
             limit: PAGE,
-            committed: false,
+            committed_only: false,
         };
 
         let owner = cursor
@@ -101,7 +101,7 @@ impl Sessions {
         let node = owner.map(|owner| owner.node);
         if node == Some(self.common.nodes.me()) {
             let page = self.routing.retained_page(&request);
-            if page.refused.is_empty() {
+            if page.unserved_shards.is_empty() {
                 return mailbox
                     .lock()
                     .with_backfill(|backfill| backfill.on_page(serial, Some(page)))
@@ -117,7 +117,9 @@ impl Sessions {
                 Some(response) => response.await,
                 None => None,
             };
-            let is_stuck = page.as_ref().is_none_or(|page| !page.refused.is_empty());
+            let is_stuck = page
+                .as_ref()
+                .is_none_or(|page| !page.unserved_shards.is_empty());
             if is_stuck {
                 time::sleep(RETRY_DELAY).await;
             }

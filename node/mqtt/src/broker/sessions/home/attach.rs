@@ -58,8 +58,8 @@ impl Sessions {
     }
 
     pub(super) fn needs_policy(&self, request: &Attach) -> bool {
-        let session = self.durable.get(&request.speaker.client);
-        !request.fresh
+        let session = self.durable.get(&request.connection.client);
+        !request.is_fresh
             && session.is_some_and(|session| session.lock().has_shared_subscription())
             && self.common.nodes.oldest_release() >= Release::V0_4
     }
@@ -78,7 +78,7 @@ impl Sessions {
         location: ProxyLocation,
         policy: Option<Arc<Compiled>>,
     ) -> Result<Attachment, AttachRejection> {
-        let ConnectionRef { client, epoch } = &request.speaker;
+        let ConnectionRef { client, epoch } = &request.connection;
         if !self.is_shard_ready(self.common.shard_of(client)) {
             return Err(AttachRejection::NotOwner);
         }
@@ -90,7 +90,7 @@ impl Sessions {
         // Detach the current proxy. Messages that arrive meanwhile wait in storage.
         let (deleting, base) = {
             let mut state = session.lock();
-            check(&session, &state, request)?;
+            check_attach(&session, &state, request)?;
             let previous_proxy = state.gateway.take();
             self.supersede(
                 &session,
@@ -104,8 +104,8 @@ impl Sessions {
             }
 
             session.set_epoch(*epoch);
-            if let Some(sent) = request.sent {
-                state.outbound().set_sent(sent);
+            if let Some(sent) = request.sent_before {
+                state.outbound().set_sent_before(sent);
             }
             let outbound = state.outbound_if_any();
             outbound.map_or_else(Default::default, |outbound| {
@@ -113,19 +113,21 @@ impl Sessions {
             })
         };
 
-        let rows = self.rows_up_to(&session, base, request.highest);
+        let rows = self.rows_up_to(&session, base, request.highest_pushed);
         let mut state = session.lock();
-        check(&session, &state, request)?;
+        check_attach(&session, &state, request)?;
         if state.gateway.is_some() {
             return Err(AttachRejection::NotOwner); // Another attempt attached meanwhile, so the rows that were read are outdated.
         }
 
         let mut acknowledged = Vec::new();
-        if request.highest > 0 {
-            acknowledged =
-                state
-                    .outbound()
-                    .resume(&rows, &deleting, &request.unacknowledged, request.highest);
+        if request.highest_pushed > 0 {
+            acknowledged = state.outbound().resume(
+                &rows,
+                &deleting,
+                &request.unacknowledged,
+                request.highest_pushed,
+            );
         }
         state.policy = policy;
         session.attach_proxy(&mut state, Box::new(AttachedProxy::new(request, location)));
@@ -142,7 +144,7 @@ impl Sessions {
             self.delete_soon(&session, sequence);
         }
         self.routing.groups_changed(&session);
-        let cleared = if request.fresh {
+        let cleanup = if request.is_fresh {
             self.wait_for_cleanup(&session)
         } else {
             Pending::Ready(Outcome::Done)
@@ -152,7 +154,7 @@ impl Sessions {
             session,
             inbound,
             subscriptions,
-            cleanup: cleared,
+            cleanup,
         })
     }
 
@@ -179,13 +181,13 @@ impl Sessions {
     /// Returns the client's durable session, and creates it if necessary. A fresh start destroys
     /// the old one.
     fn session_for(self: &Arc<Self>, request: &Attach) -> Result<Arc<Mailbox>, AttachRejection> {
-        let ConnectionRef { client, epoch } = &request.speaker;
+        let ConnectionRef { client, epoch } = &request.connection;
         let mut mailboxes = self.durable.lock(client);
         if let Some(existing) = mailboxes.get(client).cloned() {
             if existing.epoch() > *epoch {
                 return Err(AttachRejection::Stale);
             }
-            let has_ended = request.fresh && existing.epoch() < *epoch || existing.lock().ended;
+            let has_ended = request.is_fresh && existing.epoch() < *epoch || existing.lock().ended;
             if !has_ended {
                 return Ok(existing);
             }
@@ -195,8 +197,8 @@ impl Sessions {
 
         let shard = self.common.shard_of(client);
         let term = self.loaded_term(shard);
-        let floor = self.durable.floor(shard);
-        let start_epoch = if request.fresh {
+        let floor = self.durable.sequence_floor(shard);
+        let start_epoch = if request.is_fresh {
             *epoch
         } else {
             SessionEpoch::default()
@@ -252,21 +254,21 @@ impl Sessions {
         &self,
         session: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        sent: Option<u64>,
+        highest_sent: Option<u64>,
     ) {
         let Some(mut state) = session.lock_as(epoch) else {
             return;
         };
-        let lost = session.detach_proxy(&mut state, sent);
+        let lost = session.detach_proxy(&mut state, highest_sent);
         drop(state);
         metrics::dropped(DropReason::ConnectionEnded, lost);
         self.routing.groups_changed(session);
     }
 
     /// Handles a detach from a remote gateway.
-    pub(crate) fn on_detach(&self, connection: &ConnectionRef, sent: Option<u64>) {
+    pub(crate) fn on_detach(&self, connection: &ConnectionRef, highest_sent: Option<u64>) {
         if let Some(session) = self.durable.get(&connection.client) {
-            self.detach_proxy(&session, connection.epoch, sent);
+            self.detach_proxy(&session, connection.epoch, highest_sent);
         }
     }
 
@@ -313,12 +315,12 @@ impl Sessions {
 }
 
 /// Checks that an attach attempt is still current.
-fn check(session: &Mailbox, state: &State, request: &Attach) -> Result<(), AttachRejection> {
+fn check_attach(session: &Mailbox, state: &State, request: &Attach) -> Result<(), AttachRejection> {
     if state.ended {
         return Err(AttachRejection::NotOwner);
     }
-    let is_stale = session.epoch() > request.speaker.epoch
-        || session.epoch() == request.speaker.epoch
+    let is_stale = session.epoch() > request.connection.epoch
+        || session.epoch() == request.connection.epoch
             && state
                 .gateway
                 .as_ref()

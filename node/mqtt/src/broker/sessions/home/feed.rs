@@ -73,12 +73,12 @@ impl Sessions {
         drop(state);
         if must_read && let Some(sessions) = self.weak_self.upgrade() {
             let session = Arc::clone(session);
-            tokio::spawn(async move { sessions.read_for(&session).await });
+            tokio::spawn(async move { sessions.refill_remote_proxy(&session).await });
         }
     }
 
     /// Reads from storage for a remote proxy until nothing is left or the queue is full.
-    async fn read_for(self: Arc<Self>, session: &Arc<Mailbox>) {
+    async fn refill_remote_proxy(self: Arc<Self>, session: &Arc<Mailbox>) {
         loop {
             let should_read = {
                 let mut state = session.lock();
@@ -187,11 +187,11 @@ impl Sessions {
 
         let mut dropped = 0;
         if let Some(outbound) = state.outbound_if_any() {
-            let sent = outbound.sent();
-            link.sent = Some(sent);
+            let sent_before = outbound.sent();
+            link.sent_before = Some(sent_before);
             while let Some(next) = self.next_permitted(session, state, gateway.window) {
                 let proxy_queue = proxy_state.outbound();
-                proxy_queue.set_sent(sent);
+                proxy_queue.set_sent_before(sent_before);
                 if self.common.record_push(
                     session.client(),
                     session.epoch(),
@@ -241,13 +241,13 @@ impl Sessions {
 
             let count = items.len() as u64;
             let push = Push {
-                speaker: ConnectionRef {
+                connection: ConnectionRef {
                     client: session.client().clone(),
                     epoch: session.epoch(),
                 },
                 generation: gateway.generation,
-                before: gateway.pushed,
-                sent: state.outbound().sent(),
+                pushed_before: gateway.pushed,
+                sent_before: state.outbound().sent(),
                 items,
             };
             self.notify_peer(node, SessionNotification::Push(Box::new(push)))

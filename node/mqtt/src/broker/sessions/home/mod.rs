@@ -8,7 +8,7 @@
 //! Each QoS 1 or 2 message gets a number that identifies its row. A client's numbers are never
 //! reused, across sessions and owners:
 //! * Within a term, each session counts upward, and a new session starts above all that ended in
-//!   the shard ([`DurableSessions::floor`]).
+//!   the shard ([`DurableSessions::sequence_floor`]).
 //! * A new owner commits a *generation*, at the latest with its first row. It exceeds all earlier
 //!   generations and the upper half of every stored number.
 //!

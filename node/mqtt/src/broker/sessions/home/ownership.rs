@@ -117,7 +117,7 @@ impl Sessions {
         };
 
         if is_loaded {
-            self.end_orphans_of(shard).await;
+            self.end_shard_orphans(shard).await;
             let sessions = Arc::clone(&self);
             self.durable
                 .scan(move || sessions.adopt_sessions(shard))
@@ -134,7 +134,7 @@ impl Sessions {
     async fn try_load_shard(self: &Arc<Self>, shard: ShardId, term: Term) -> bool {
         let recovering = Readiness::Recovering(term);
         self.unload_shard(shard).await;
-        let recovered = self.recover_in(shard, term).await;
+        let recovered = self.recover_in_term(shard, term).await;
         let recovered = recovered.filter(|_| {
             let ready = Readiness::Ready(term);
             self.durable.transition(shard, recovering, ready)
@@ -155,7 +155,7 @@ impl Sessions {
         true
     }
 
-    async fn recover_in(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<Recovered> {
+    async fn recover_in_term(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<Recovered> {
         let sessions = Arc::clone(self);
         let queues = self
             .durable
@@ -195,7 +195,7 @@ impl Sessions {
 
     /// Ends the shard's recovered sessions that the fleet does not know, once the fleet has
     /// recovered.
-    async fn end_orphans_of(self: &Arc<Self>, shard: ShardId) {
+    async fn end_shard_orphans(self: &Arc<Self>, shard: ShardId) {
         let mut recovered: Vec<_> = self.durable.of_shard(shard).collect();
         let mut attempts = 0;
         let mut ended = 0_usize;

@@ -297,7 +297,7 @@ impl Sessions {
 
     /// Applies a proxy's acknowledgments.
     pub(crate) fn apply_acks(self: &Arc<Self>, session: &Arc<Mailbox>, acked: &Acked) {
-        let Some(mut state) = session.lock_as(acked.speaker.epoch) else {
+        let Some(mut state) = session.lock_as(acked.connection.epoch) else {
             return;
         };
         let Some(gateway) = state
@@ -329,7 +329,7 @@ impl Sessions {
 
     /// Handles acknowledgments from a remote gateway.
     pub(crate) fn on_remote_acks(self: &Arc<Self>, acked: &Acked) {
-        if let Some(session) = self.durable.get(&acked.speaker.client) {
+        if let Some(session) = self.durable.get(&acked.connection.client) {
             self.apply_acks(&session, acked);
         }
     }
@@ -339,10 +339,10 @@ impl Sessions {
     fn reconcile(&self, from: NodeId, progress: &[ProxyProgress]) -> Vec<u32> {
         let mut lost = Vec::new();
         for (index, progress) in (0..).zip(progress) {
-            let session = self.durable.get(&progress.speaker.client);
+            let session = self.durable.get(&progress.connection.client);
             let is_in_sync = session.is_some_and(|session| {
                 session
-                    .lock_as(progress.speaker.epoch)
+                    .lock_as(progress.connection.epoch)
                     .is_some_and(|mut state| {
                         state
                             .gateway
@@ -383,7 +383,7 @@ impl TryFrom<SubscriptionRequest> for NewSubscription {
                 retain_as_published: request.retain_as_published,
                 id: request.id,
             },
-            retained_if_known: request.retained_if_known,
+            retained_if_existing: request.retained_if_existing,
             retained_if_new: request.retained_if_new,
         })
     }
@@ -398,7 +398,7 @@ impl From<&NewSubscription> for SubscriptionRequest {
             no_local: subscription.options.no_local,
             retain_as_published: subscription.options.retain_as_published,
             id,
-            retained_if_known: subscription.retained_if_known,
+            retained_if_existing: subscription.retained_if_existing,
             retained_if_new: subscription.retained_if_new,
         }
     }

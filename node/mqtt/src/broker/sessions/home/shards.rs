@@ -87,7 +87,7 @@ impl DurableSessions {
     }
 
     pub(super) fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = Arc<Mailbox>> {
-        self.table.of_shard(shard)
+        self.table.scan_shard(shard)
     }
 
     /// Enables ownership tracking. Returns false if it was already enabled.
@@ -137,7 +137,7 @@ impl DurableSessions {
     }
 
     /// Returns the first sequence number for a new session.
-    pub(crate) fn floor(&self, shard: ShardId) -> u64 {
+    pub(crate) fn sequence_floor(&self, shard: ShardId) -> u64 {
         self.shard(shard)
             .map_or(1, |shard| shard.lock().sequence_floor.max(1))
     }

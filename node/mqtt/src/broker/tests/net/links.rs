@@ -222,10 +222,7 @@ impl Peers for TestPeers {
             posted?;
             match tokio::time::timeout(timeout, receiver).await {
                 Ok(Ok(Ok(bytes))) => Ok(decode(&bytes)),
-                Ok(Ok(Err(reason))) => Err(PeerError::Refused {
-                    node: to,
-                    why: reason,
-                }),
+                Ok(Ok(Err(reason))) => Err(PeerError::Refused { node: to, reason }),
                 Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(to)),
             }
         })

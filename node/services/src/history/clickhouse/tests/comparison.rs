@@ -128,9 +128,9 @@ impl Backends {
             compared += actual.samples.len() + actual.buckets.len();
 
             if let Query::Samples { after, .. } = &mut query
-                && actual.cut.is_some()
+                && actual.truncated_at.is_some()
             {
-                *after = actual.cut;
+                *after = actual.truncated_at;
                 queries.push(query);
             }
         }

@@ -210,7 +210,7 @@ async fn inserts_avoid_a_replica_after_a_timeout() {
     timeout(Duration::from_millis(50), insert())
         .await
         .unwrap_err();
-    assert!(client.demotion().unwrap().starts_with("server 1"));
+    assert!(client.demotion_reason().unwrap().starts_with("server 1"));
     insert().await.unwrap();
     // A second attempt on the silent replica would have made it unusable.
     assert_eq!(client.problem(), None);

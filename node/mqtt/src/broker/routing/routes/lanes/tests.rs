@@ -41,7 +41,7 @@ fn all_queues_share_one_byte_limit() {
     assert!((60..64).contains(&taken.len()), "{}", taken.len());
     // Completing one message frees one place.
     let done = RetryOutcome {
-        count: taken[0],
+        message_number: taken[0],
         recipients: Recipients::SESSIONS,
         outcome: Outcome::Done,
     };
@@ -60,7 +60,7 @@ fn recipients_added_during_a_retry_stay_queued() {
     let (own, _) = lanes.add(shard, Recipients::OWN, &letter);
     let answers = |sent: &[(Envelope, Recipients)]| -> Vec<_> {
         let answer = |(letter, pieces): &(Envelope, Recipients)| RetryOutcome {
-            count: letter.id.count,
+            message_number: letter.id.count,
             recipients: *pieces,
             outcome: Outcome::Done,
         };
@@ -92,7 +92,7 @@ fn a_message_behind_a_waiting_will_times_out_first() {
     let (will, _) = lanes.add(shard, pieces, &will);
     let (message, _) = lanes.add(shard, pieces, &letter(2, 0));
     let failed = RetryOutcome {
-        count: 1,
+        message_number: 1,
         recipients: pieces,
         outcome: Outcome::Unavailable,
     };
@@ -114,7 +114,7 @@ fn a_qos_2_message_of_an_mqtt_3_client_keeps_its_id_through_a_partition() {
     let (pending, _) = lanes.add(shard, Recipients::SESSIONS, &envelope);
 
     let failure = [RetryOutcome {
-        count: 7,
+        message_number: 7,
         recipients: Recipients::SESSIONS,
         outcome: Outcome::Unavailable,
     }];

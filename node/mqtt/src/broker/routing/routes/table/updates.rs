@@ -47,7 +47,7 @@ impl RouteTable {
             has_closed_snapshot |= self.apply_update(from, item);
         }
         if has_closed_snapshot {
-            self.update_blind();
+            self.update_flood_dests();
         }
         Applied::Yes
     }
@@ -55,7 +55,7 @@ impl RouteTable {
     /// Applies one update. Returns true if it completes a snapshot.
     fn apply_update(&mut self, from: NodeId, item: &RouteUpdate) -> bool {
         match item {
-            RouteUpdate::Open { dest, term } => self.open(from, *dest, *term),
+            RouteUpdate::Open { dest, term } => self.begin_snapshot(from, *dest, *term),
             RouteUpdate::Put {
                 dest,
                 filter,
@@ -76,7 +76,7 @@ impl RouteTable {
             },
             RouteUpdate::Close { dest, term } => {
                 let source = self.sources.get_mut(dest);
-                if let Some(source) = source.filter(|source| source.is_of(from, *term)) {
+                if let Some(source) = source.filter(|source| source.is_advertised_by(from, *term)) {
                     source.is_complete = true;
                     // Entries that the snapshot did not repeat become stale.
                     self.stale_entries += source.entries - source.fresh_entries;
@@ -89,7 +89,7 @@ impl RouteTable {
         false
     }
 
-    fn open(&mut self, from: NodeId, dest: Dest, term: Term) {
+    fn begin_snapshot(&mut self, from: NodeId, dest: Dest, term: Term) {
         if matches!(dest, Dest::Node(node) if node != from) {
             return;
         }
@@ -100,16 +100,16 @@ impl RouteTable {
             Some(source) => {
                 // The filters of a local shard are in the router, not in this table, so wait for
                 // the full snapshot.
-                let was_local = source.from == self.node_id;
+                let was_local = source.advertiser == self.node_id;
                 source.is_complete &= !was_local;
-                source.from = from;
+                source.advertiser = from;
                 source.term = term;
                 source.generation = generation;
-                source.is_coarse = false;
+                source.is_untracked = false;
                 source.fresh_entries = 0;
                 if was_local {
                     self.shard_losses += 1;
-                    self.update_blind();
+                    self.update_flood_dests();
                 }
             },
             None => {
@@ -136,17 +136,17 @@ impl RouteTable {
         let filter = Filter::parse(filter, &Limits::default()).ok();
         let filter = filter.filter(|filter| !is_full || filter.group().is_some());
         let Some(filter) = filter else {
-            if source.from == from && !source.is_coarse {
-                source.is_coarse = true;
+            if source.advertiser == from && !source.is_untracked {
+                source.is_untracked = true;
                 tracing::warn!(
                     ?dest,
                     "too many topic filters: forwarding all messages to this destination"
                 );
-                self.update_blind();
+                self.update_flood_dests();
             }
             return;
         };
-        if source.from != from {
+        if source.advertiser != from {
             return;
         }
 
@@ -170,7 +170,7 @@ impl RouteTable {
                 .map(|old| old.0)
         };
 
-        source.uncount(replaced, &mut self.stale_entries);
+        source.subtract_entry(replaced, &mut self.stale_entries);
         source.entries += 1;
         source.fresh_entries += 1;
     }
@@ -179,7 +179,7 @@ impl RouteTable {
         let Some(source) = self
             .sources
             .get_mut(&dest)
-            .filter(|source| source.from == from)
+            .filter(|source| source.advertiser == from)
         else {
             return;
         };
@@ -196,13 +196,13 @@ impl RouteTable {
         } else {
             self.direct.remove(&filter, &dest).map(|old| old.0)
         };
-        source.uncount(removed, &mut self.stale_entries);
+        source.subtract_entry(removed, &mut self.stale_entries);
     }
 }
 
 impl Source {
     /// Updates the counts for an entry that was removed or replaced.
-    fn uncount(&mut self, entry: Option<Generation>, stale: &mut usize) {
+    fn subtract_entry(&mut self, entry: Option<Generation>, stale: &mut usize) {
         match entry {
             Some(generation) if generation < self.oldest_generation => *stale -= 1,
             Some(generation) => {

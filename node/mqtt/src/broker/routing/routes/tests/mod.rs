@@ -295,7 +295,7 @@ fn a_lost_shard_keeps_its_filters_until_the_next_owner_advertises() {
         (table.flood_dest_count(), find(&table, "a")),
         (0, [].into())
     );
-    table.lost(shard, [(&filter("a"), false)]);
+    table.on_shard_lost(shard, [(&filter("a"), false)]);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
     assert_eq!(find(&table, "b"), [].into());
     let mut next = LocalFilters::default();
@@ -406,7 +406,7 @@ fn a_late_recovery_does_not_override_a_newer_owner() {
     local.add(Dest::Shard(shard), &filter("a"));
     mouth.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
-    table.lost(shard, []);
+    table.on_shard_lost(shard, []);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
     assert_eq!(find(&table, "b"), [].into());
 }
@@ -430,7 +430,7 @@ fn the_filters_of_a_gained_shard_are_ignored_at_once_and_freed_in_slices() {
         (find(&table, "a/7"), table.len()),
         ([Dest::Node(A)].into(), 1)
     );
-    table.lost(shard, [(&filter("a/8"), false)]);
+    table.on_shard_lost(shard, [(&filter("a/8"), false)]);
 
     for _ in 0..4 {
         assert!(table.has_stale());

@@ -182,7 +182,7 @@ impl Cluster {
         let wanted_here = wanted
             .iter()
             .map(|(filter, connected)| (filter, *connected));
-        self.tables[from].lost(shard, wanted_here);
+        self.tables[from].on_shard_lost(shard, wanted_here);
         self.locals[from].remove_claim(dest);
         for ((of, number), count) in &self.wanted {
             for _ in 0..if *of == dest { *count } else { 0 } {

@@ -39,7 +39,7 @@ struct Cursor {
     filter: Filter,
     options: Options,
     /// The subscription's position on the session's logical clock.
-    since: u64,
+    start_position: u64,
     /// Shards that are still to be read; `None`: all of them.
     shard_cursors: Option<VecDeque<ShardCursor>>,
 }
@@ -76,19 +76,19 @@ impl Backfill {
     /// the beginning once it is [activated](Self::activate).
     pub(crate) fn register(&mut self, filter: Filter, options: Options) -> u64 {
         self.remove(&filter);
-        let since = self.latest.next_position();
+        let start_position = self.latest.next_position();
         self.unpropagated.push(Cursor {
             filter,
             options,
-            since,
+            start_position,
             shard_cursors: None,
         });
-        since
+        start_position
     }
 
     /// Activates the subscriptions at these positions, which every node now knows.
     fn activate(&mut self, positions: &[u64]) {
-        let is_due = |cursor: &mut Cursor| positions.contains(&cursor.since);
+        let is_due = |cursor: &mut Cursor| positions.contains(&cursor.start_position);
         self.cursors
             .extend(self.unpropagated.extract_if(.., is_due));
     }
@@ -184,13 +184,13 @@ impl Backfill {
         };
 
         if let Some(mut shard_cursor) = shard_cursors.pop_front() {
-            if !page.refused.is_empty() {
+            if !page.unserved_shards.is_empty() {
                 shard_cursor
                     .shards
-                    .retain(|shard| !page.refused.contains(shard));
+                    .retain(|shard| !page.unserved_shards.contains(shard));
                 // Retry these last, when they have a new owner.
                 shard_cursors.push_back(ShardCursor {
-                    shards: page.refused,
+                    shards: page.unserved_shards,
                     after: shard_cursor.after.clone(),
                 });
             }
@@ -209,10 +209,10 @@ impl Backfill {
             return None;
         };
         let options = cursor.options;
-        let since = cursor.since;
+        let start_position = cursor.start_position;
         while let Some(message) = page.pop_front() {
             let is_own = options.no_local && message.publisher.as_ref() == Some(client);
-            if !is_own && !self.latest.covers(&message, since) {
+            if !is_own && !self.latest.covers(&message, start_position) {
                 return Some((message, options));
             }
         }
@@ -261,7 +261,7 @@ impl Backfill {
         // progress.
         match (&mut self.step, self.cursors.front()) {
             (Step::Page(page), Some(cursor)) => {
-                page.retain(|message| !self.latest.covers(message, cursor.since));
+                page.retain(|message| !self.latest.covers(message, cursor.start_position));
             },
             (Step::Reading, _) => self.drop_page(),
             (Step::Page(_) | Step::Idle, _) => {},

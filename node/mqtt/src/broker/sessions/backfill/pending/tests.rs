@@ -71,7 +71,7 @@ fn arrive(owed: &mut Backfill, topics: &[(&str, u64)], next: Option<&str>, refus
     let page = RetainedPage {
         messages: messages.collect(),
         next: next.map(str::to_owned),
-        refused: refused.iter().map(|shard| ShardId(*shard)).collect(),
+        unserved_shards: refused.iter().map(|shard| ShardId(*shard)).collect(),
     };
     owed.on_page(owed.serial, Some(page));
 }
