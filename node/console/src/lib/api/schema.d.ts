@@ -2222,6 +2222,7 @@ export interface paths {
          * @description Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
          *     the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
          *     all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
+         *     Each linked site erases its data in its next exchange, if it runs release 0.4.
          */
         delete: operations["eraseDeviceHistory"];
         options?: never;
@@ -2238,7 +2239,7 @@ export interface paths {
         };
         /**
          * Get the state of the latest erasure of a device's history.
-         * @description Umbel forgets a purged erasure after 30 days.
+         * @description Umbel forgets a purged erasure after 30 days, once all linked sites have confirmed it.
          */
         get: operations["getDeviceHistoryErasure"];
         put?: never;
@@ -7098,6 +7099,8 @@ export interface components {
              * @description When the device certificate expires. To renew it, the device registers again with it after two thirds of its lifetime.
              */
             expires_at: string;
+            /** @description Present if the certificate expires earlier than requested, because its CA does. */
+            warning?: string | null;
         };
         /** @description The desired configuration of a device: its own fields, plus the fields below. */
         DeviceConfiguration: {
@@ -7216,6 +7219,8 @@ export interface components {
             total: number;
             /** @description The time of the last progress report. */
             updated_at: components["schemas"]["Moment"];
+            /** @description Present if certificates expire earlier than requested, because their CA does. */
+            warning?: string | null;
         };
         /** @description A certificate that an import issued. */
         DeviceImportCertificate: {
@@ -8041,10 +8046,14 @@ export interface components {
         Hindrance: components["schemas"]["ProvisioningRejection"];
         /** @description The erasure of a device's history. */
         HistoryErasure: {
+            /** @description Whether the data is also unreadable at all linked sites. Each site has its own purge and scrub. */
+            confirmed_by_sites: boolean;
             /** @description The device ID. */
             device: string;
-            /** @description The data that arrived before this time is unreadable. */
+            /** @description The data that arrived before this time is unreadable in this cluster. */
             erased_before: components["schemas"]["Moment"];
+            /** @description The linked sites that have not confirmed the erasure. Empty for a device, and for a caller with a device scope. */
+            pending_sites: string[];
             /** @description Whether the data is also removed from the history files of all nodes, from their archives and from ClickHouse. */
             purged: boolean;
             /** @description Whether the latest values and the shadow history are also removed from the Raft logs, snapshots and state files. */
@@ -8148,6 +8157,8 @@ export interface components {
             mqtt: null | components["schemas"]["MqttEndpoint"];
             /** @description The generated private key, as PEM. Umbel does not store it. Omitted if the request had a CSR. */
             private_key?: string | null;
+            /** @description Present if the certificate expires earlier than requested, because its CA does. */
+            warning?: string | null;
         };
         /** @description An error. */
         LastError: {
@@ -11049,7 +11060,7 @@ export interface components {
             topics?: unknown;
             /** @description `kafka`, `postgres`, `webhook`, `mqtt`, `lambda` or `sqs`. */
             type: string;
-            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that replaces the one of the region. */
+            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: the endpoint that receives a POST for each record, like `https://host/path`. For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that replaces the one of the region. */
             url?: string;
             /** @description For `kafka`, `postgres` and `mqtt`: the user name. */
             username?: string;
@@ -11188,7 +11199,7 @@ export interface components {
             type?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
             unset_marker?: boolean | null;
-            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that replaces the one of the region. */
+            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: the endpoint that receives a POST for each record, like `https://host/path`. For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that replaces the one of the region. */
             url?: string | null;
             /** @description For `kafka`, `postgres` and `mqtt`: the user name. */
             username?: string | null;
@@ -15295,7 +15306,7 @@ export interface operations {
     kickClient: {
         parameters: {
             query?: {
-                /** @description Also delete the session */
+                /** @description Also delete the session, even if the client is offline */
                 clean_session?: boolean;
                 /** @description Do not publish the will */
                 prevent_will?: boolean;
@@ -18077,7 +18088,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The data is unreadable, and its purge is pending */
+            /** @description The data is unreadable in this cluster, and its purge is pending */
             202: {
                 headers: {
                     [name: string]: unknown;
