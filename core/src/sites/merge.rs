@@ -153,7 +153,7 @@ fn merge_fields(local: &Replica, remote: &Replica) -> ReconcileResult {
                 if winner.value != loser.value
                     && !winner_replica.version_vector.contains(loser.stamp)
                 {
-                    conflicts.push(details(
+                    conflicts.push(field_conflict(
                         path,
                         ConflictReason::Later,
                         winner.to_write(),
@@ -183,7 +183,7 @@ fn merge_fields(local: &Replica, remote: &Replica) -> ReconcileResult {
     ReconcileResult { replica, conflicts }
 }
 
-fn details(
+fn field_conflict(
     path: &str,
     reason: ConflictReason,
     winner: ConflictingWrite,
@@ -268,12 +268,14 @@ impl ReconcileResult {
                 content.remove(path);
             } else if latest.stamp > parent.stamp {
                 content.remove(path);
-                let conflict = details(path, ConflictReason::Shape, latest.to_write(), parent);
+                let conflict =
+                    field_conflict(path, ConflictReason::Shape, latest.to_write(), parent);
                 self.conflicts.push(conflict);
             } else {
                 for (path, child) in children {
                     content.remove(path);
-                    let conflict = details(path, ConflictReason::Shape, parent.to_write(), child);
+                    let conflict =
+                        field_conflict(path, ConflictReason::Shape, parent.to_write(), child);
                     self.conflicts.push(conflict);
                 }
             }
@@ -310,7 +312,8 @@ impl ReconcileResult {
                 },
             };
             let loser = self.replica.fields.get(&path).unwrap_or(&removal);
-            self.conflicts.push(details(&path, reason, winner, loser));
+            self.conflicts
+                .push(field_conflict(&path, reason, winner, loser));
         }
     }
 }
