@@ -191,8 +191,10 @@ impl SinkPort for Bridge {
 async fn devices_follow_the_connection_and_the_mappings_of_a_bridge() {
     let net = cluster(None).await;
     let bridge = Arc::new(Bridge::default());
-    net.router(3)
-        .attach_sinks(Arc::clone(&bridge) as Arc<dyn SinkPort>);
+    for node in [1, 3] {
+        net.router(node)
+            .attach_sinks(Arc::clone(&bridge) as Arc<dyn SinkPort>);
+    }
     announce(&net, "$bridge/home", SessionEpoch::default()).await;
 
     for fault in [&bridge.is_down, &bridge.is_unmapped] {

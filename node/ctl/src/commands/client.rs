@@ -366,7 +366,7 @@ impl Client {
 
     /// Loads the machine key from the file that a local node names. Read access to the node's data
     /// directory authenticates the user.
-    async fn load_machine_key(&self) -> bool {
+    pub(super) async fn load_machine_key(&self) -> bool {
         if !self.is_local() || *self.credentials.lock() != Credentials::Anonymous {
             return false;
         }
