@@ -256,7 +256,7 @@ impl Client {
         }
 
         // A refused first attempt would be recorded in the audit log.
-        self.has_key.get_or_init(|| self.load_machine_key()).await;
+        self.use_machine_key().await;
         Ok(self.start_stream(&request).await?.into_body())
     }
 
@@ -300,7 +300,7 @@ impl Client {
         &self,
         request: &PreparedRequest,
     ) -> Result<Response<Incoming>, CommandError> {
-        let load_key = async || *self.has_key.get_or_init(|| self.load_machine_key()).await;
+        let load_key = async || self.use_machine_key().await;
         let is_write = !request.method.is_safe();
         if is_write {
             load_key().await;
@@ -364,9 +364,14 @@ impl Client {
         }
     }
 
+    /// Sends later requests with the machine key. Returns `false` if there is none.
+    pub(super) async fn use_machine_key(&self) -> bool {
+        *self.has_key.get_or_init(|| self.load_machine_key()).await
+    }
+
     /// Loads the machine key from the file that a local node names. Read access to the node's data
     /// directory authenticates the user.
-    pub(super) async fn load_machine_key(&self) -> bool {
+    async fn load_machine_key(&self) -> bool {
         if !self.is_local() || *self.credentials.lock() != Credentials::Anonymous {
             return false;
         }

@@ -62,7 +62,7 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     // An import belongs to its caller, so every request needs the same credentials.
-    client.load_machine_key().await;
+    client.use_machine_key().await;
 
     if let Some(file) = &args.file {
         return Box::pin(upload(client, file, args, style)).await;
