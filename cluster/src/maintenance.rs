@@ -238,14 +238,20 @@ impl MaintenanceTask {
     async fn is_due(&self, shard: ShardId, group: &Group, needs_purge: bool) -> bool {
         let policy = self.deps.config.snapshots;
         let progress = group.progress();
-        let fresh_entries = progress
+        let entries_since_snapshot = progress
             .applied
             .saturating_sub(progress.snapshot.unwrap_or(0));
-        let is_due_at = |size| policy.is_due(fresh_entries, progress.bytes_since_snapshot, size);
+        let is_due_at = |snapshot_bytes| {
+            policy.is_due(
+                entries_since_snapshot,
+                progress.bytes_since_snapshot,
+                snapshot_bytes,
+            )
+        };
 
         // The size is read from the disk only if it can change the result.
         let due = group.take_snapshot_request()
-            || (needs_purge && fresh_entries > policy.tail_entries)
+            || (needs_purge && entries_since_snapshot > policy.tail_entries)
             || (is_due_at(0) && is_due_at(group.snapshot_bytes().await));
         due && !group.is_quarantined()
             && self

@@ -91,7 +91,7 @@ pub(crate) fn read(
 ) -> Option<()> {
     let mut reader = Reader(bytes);
     let all_hours = hours_in_mask(reader.unsigned()?);
-    let times = read_integers(&mut reader, all_hours.len(), i64::cast_unsigned)?;
+    let first_received_times = read_integers(&mut reader, all_hours.len(), i64::cast_unsigned)?;
 
     while !reader.is_empty() {
         let metric = dictionary.read(&mut reader)?;
@@ -101,17 +101,17 @@ pub(crate) fn read(
         }
 
         let columns = &mut Reader(columns);
-        let numbers = hours_in_mask(columns.unsigned()?);
-        let counts = read_integers(columns, numbers.len(), i64::cast_unsigned)?;
-        let mut values = || read_values(columns, numbers.len());
+        let metric_hours = hours_in_mask(columns.unsigned()?);
+        let counts = read_integers(columns, metric_hours.len(), i64::cast_unsigned)?;
+        let mut values = || read_values(columns, metric_hours.len());
         let mins = values()?;
         let maxes = values()?;
         let sums = values()?;
 
-        let hours = numbers.iter().enumerate().map(|(index, number)| {
+        let hours = metric_hours.iter().enumerate().map(|(index, number)| {
             Some(Hour {
                 number: *number,
-                first_received: *times.get(all_hours.binary_search(number).ok()?)?,
+                first_received: *first_received_times.get(all_hours.binary_search(number).ok()?)?,
                 summary: Summary {
                     count: *counts.get(index)?,
                     min: *mins.get(index)?,

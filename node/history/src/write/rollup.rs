@@ -123,7 +123,7 @@ impl Rollup {
     fn visit_chunks(
         &self,
         source: &Partition,
-        samples: &Folder,
+        samples_folder: &Folder,
         keys: KeyRange,
         mut visit: impl FnMut(Row<'_>),
     ) -> Result<(), FileError> {
@@ -132,11 +132,13 @@ impl Rollup {
             let result = source.rows(keys.chunk_ids(window), |_, bytes| {
                 match Row::decode(bytes) {
                     Some(row) => visit(row),
-                    None => samples.report_corruption(path, &FileError::Checksum),
+                    None => samples_folder.report_corruption(path, &FileError::Checksum),
                 }
             });
             match result {
-                Err(error) if error.is_corruption() => samples.report_corruption(path, &error),
+                Err(error) if error.is_corruption() => {
+                    samples_folder.report_corruption(path, &error)
+                },
                 result => result?,
             }
         }

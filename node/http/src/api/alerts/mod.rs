@@ -118,18 +118,19 @@ async fn list(
     };
     let limit = parameters.limit()?;
     let mut page = context.services.alerts.list(&scope, listing).await?;
-    let last = page
+    let next_cursor = page
         .alerts
         .get(limit - 1)
         .filter(|_| page.alerts.len() > limit);
-    let last = last.map(|last| format!("{}.{}", last.is_open(), last.id));
+    let next_cursor =
+        next_cursor.map(|next_cursor| format!("{}.{}", next_cursor.is_open(), next_cursor.id));
     page.alerts.truncate(limit);
 
     let problems = page.problems.into_iter().map(|(rule, detail)| RuleProblem {
         rule: rule.into(),
         detail,
     });
-    Ok(parameters.page(last.as_deref(), |next| Alerts {
+    Ok(parameters.page(next_cursor.as_deref(), |next| Alerts {
         items: page.alerts.into_iter().map(Alert::from).collect(),
         next,
         evaluated_at: page.evaluated_at.map(Into::into),

@@ -102,15 +102,15 @@ pub(super) async fn import(
     let named_table = query
         .table
         .as_deref()
-        .map(|name| parse_table("query:table", name));
-    let name = named_table
+        .map(|default_file_name| parse_table("query:table", default_file_name));
+    let default_file_name = named_table
         .transpose()?
         .map_or("the body", |table| table.name());
 
     let _permit = IMPORT_PERMITS.acquire().await;
-    let files = files(&headers, name, read_body(body).await?).await?;
-    let read = spawn_blocking(move || read(&files)).await;
-    let import = read.map_err(|_panic| Problem::new(Kind::Internal))??;
+    let files = files(&headers, default_file_name, read_body(body).await?).await?;
+    let parse_result = spawn_blocking(move || read(&files)).await;
+    let import = parse_result.map_err(|_panic| Problem::new(Kind::Internal))??;
 
     let mut warnings: Vec<String> = import.warnings.iter().cloned().collect();
     let plan = Box::pin(tables.store.import(import, dry_run)).await?;
