@@ -34,7 +34,10 @@ use umbel_core::{
 
 pub(crate) use self::remainder::{RemainingRows, Undelivered};
 use self::sequence::continue_sequence;
-use super::delivery::{BackupLocation, Delivery, PACKET_ID_COUNT, QueueLimits, cost, packet_id};
+use super::{
+    delivery::{BackupLocation, Delivery, PACKET_ID_COUNT, QueueLimits, cost, packet_id},
+    metrics::{self, DropReason},
+};
 
 /// The result of offering a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,6 +217,9 @@ impl Outbound {
         };
         while self.is_full(size, limits) {
             if delivery.qos == Qos::AtMostOnce || !self.drop_oldest_qos0() {
+                // The caller counts only the rejected message.
+                metrics::dropped(DropReason::QueueFull, dropped);
+                metrics::dropped(DropReason::Expired, expired);
                 return OfferResult::Full;
             }
             dropped += 1;

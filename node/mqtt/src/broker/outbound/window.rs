@@ -37,7 +37,7 @@ impl Outbound {
             while self.is_full(size, limits) {
                 if !self.drop_oldest_qos0() {
                     self.record_evicted(delivery);
-                    return 1;
+                    return dropped + 1;
                 }
                 dropped += 1;
             }
@@ -160,5 +160,47 @@ impl Outbound {
         self.read_generation += 1;
         self.spilled_rows = self.stored_messages;
         lost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use umbel_core::{message::Message, time::Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn a_push_that_does_not_fit_counts_the_messages_that_it_evicted() {
+        let limits = QueueLimits {
+            window_messages: 10,
+            window_bytes: 4_000,
+            stored_messages: 0,
+            stored_bytes: 0,
+        };
+        let mut queue = Outbound::default();
+        let mut push = |qos, bytes| {
+            let message = Message::from_cluster(
+                "t".to_owned(),
+                vec![0_u8; bytes].into(),
+                qos,
+                Timestamp::default(),
+            );
+            let delivery = Delivery {
+                sequence: queue.next_sequence,
+                message: Arc::new(message),
+                qos,
+                retain: false,
+                subscription_ids: Vec::new(),
+                released: false,
+                share: None,
+            };
+            queue.accept_pushed(delivery, &limits)
+        };
+
+        assert_eq!(push(Qos::AtLeastOnce, 1), 0);
+        assert_eq!(push(Qos::AtMostOnce, 1), 0);
+        assert_eq!(push(Qos::AtMostOnce, 4_000), 2);
     }
 }
