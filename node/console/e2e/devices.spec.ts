@@ -3,7 +3,7 @@ import { expect, expectAccessible, test } from './fixtures';
 
 test('a query is autocompleted, corrected, saved, exported and used for a bulk change', async ({ page, api }) => {
   const site = '=מחסן "7" <b>';
-  for (const id of ['spare-1', 'spare-2']) await api.put(`devices/${id}`, { site, type: 'spare' });
+  for (const id of ['zz-spare-1', 'zz-spare-2']) await api.put(`devices/${id}`, { site, type: 'spare' });
   await page.goto('/devices');
   const rows = page.getByRole('table', { name: 'Devices' }).getByRole('rowheader');
   await expect(rows.first()).toBeVisible();
@@ -13,7 +13,7 @@ test('a query is autocompleted, corrected, saved, exported and used for a bulk c
   await rows.first().hover();
   await expect(async () => {
     await page.mouse.wheel(0, 20_000);
-    await expect(rows.last()).toHaveText('spare-2', { timeout: 500 });
+    await expect(rows.last()).toHaveText('zz-spare-2', { timeout: 500 });
   }).toPass();
   expect(await rows.count()).toBeLessThan(60);
 
@@ -25,7 +25,7 @@ test('a query is autocompleted, corrected, saved, exported and used for a bulk c
   await page.getByRole('option', { name: /^type/ }).click();
   await query.pressSequentially('sp');
   await page.getByRole('option', { name: 'spare 2' }).click();
-  await expect(rows).toHaveText(['spare-1', 'spare-2']);
+  await expect(rows).toHaveText(['zz-spare-1', 'zz-spare-2']);
 
   await page.getByRole('button', { name: 'Save view' }).click();
   await page.keyboard.type('Spares\n');
