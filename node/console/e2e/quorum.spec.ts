@@ -43,7 +43,7 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
     await expect(main).not.toContainText('No devices yet');
 
     await open('/groups/lamps');
-    await expect(main).toContainText(/Devices\s*unknown/);
+    await expect(main).toContainText('The number of devices is unknown');
     await expect(main).not.toContainText('No devices in this group');
     await expect(main).not.toContainText('`');
 
