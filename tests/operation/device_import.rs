@@ -71,6 +71,32 @@ fn commands_keep_the_columns_of_a_file_and_set_the_validity_of_certificates() {
 }
 
 #[test]
+fn an_import_saves_only_the_earlier_keys_of_its_own_devices() {
+    let node = start_tls_node_with("");
+    // A file in place of a device's directory leaves the keys on the server.
+    let failed = shell(
+        &node,
+        "printf '%s\\n' id a b > first.csv; mkdir blocked; touch blocked/a
+         umbel ctl device import first.csv --certificates --out blocked",
+    );
+    assert!(failed.error.contains("cannot save"), "{failed:?}");
+
+    for (out, ids, expected) in [
+        ("unrelated", "x", "x\n"),
+        ("overlapping", "a y", "a\ny\n"),
+        ("repeated", "a b", "a\nb\n"),
+        ("delivered", "a b", ""),
+    ] {
+        let script = format!(
+            "printf '%s\\n' id {ids} > next.csv
+             umbel ctl device import next.csv --certificates --out {out} >&2
+             ls {out}"
+        );
+        assert_eq!(shell_ok(&node, &script).trim(), expected.trim(), "{out}");
+    }
+}
+
+#[test]
 fn commands_warn_if_the_ca_shortens_the_validity() {
     let node = start_tls_node_with("");
     for (validity, warns) in [("30y", true), ("1y", false)] {

@@ -19,6 +19,7 @@ const ROWS_MAX: usize = 250_000;
 /// More than the largest valid device with a CSR.
 const ROW_BYTES_MAX: usize = 64 << 10;
 const TITLE_ROWS_MAX: usize = 10;
+const LEADING_IDS_MAX: usize = 4;
 const PEM_LINES_MAX: usize = 64;
 /// Less than the shortest CSR in Base64.
 const CSR_BYTES_MIN: usize = 128;
@@ -51,8 +52,8 @@ pub struct ValidRow {
 pub struct DeviceFile {
     /// The number of rows, including invalid ones.
     pub total: usize,
-    /// The first ID in the file, which can be invalid.
-    pub first_id: String,
+    /// The first few valid IDs, which identify the file after a correction.
+    pub leading_ids: Vec<String>,
     /// The assumptions made while reading, for the user to check.
     pub notes: Vec<String>,
     sheet: Sheet,
@@ -103,7 +104,7 @@ impl DeviceFile {
 
         let mut file = Self {
             total: 0,
-            first_id: String::new(),
+            leading_ids: Vec::new(),
             notes,
             sheet,
             cursor,
@@ -125,10 +126,11 @@ impl DeviceFile {
             if self.total > ROWS_MAX {
                 return Err(format!("the file has more than {ROWS_MAX} rows: split it"));
             }
-            if self.first_id.is_empty()
+            if self.leading_ids.len() < LEADING_IDS_MAX
                 && let Some(cells) = &row.cells
+                && let Ok(id) = DeviceId::parse(self.columns.id(cells))
             {
-                self.first_id = excerpt(self.columns.id(cells));
+                self.leading_ids.push(id.to_string());
             }
             if group_warning.is_none()
                 && let Some(cells) = &row.cells

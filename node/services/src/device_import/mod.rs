@@ -13,6 +13,7 @@ mod store;
 
 use std::{sync::Arc, time::Duration};
 
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{access::Permissions, audit::Difference, ids::DeviceId};
@@ -32,9 +33,10 @@ use crate::error::{Kind, ServiceError};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The devices that get a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The devices that get a certificate. Each mode includes the previous one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CertificateMode {
+    #[default]
     None,
     /// Devices without a valid certificate.
     Missing,

@@ -105,6 +105,8 @@ pub struct DeviceImportPreview {
     pub counts: DeviceImportCounts,
     /// Assumptions about the encoding and the columns.
     pub notes: Vec<String>,
+    /// The IDs of your imports that hold the keys of devices which get no new certificate, newest first.
+    pub earlier_imports: Vec<String>,
     /// The first 1,000 failed rows, and the first 100 updated and created ones, in file order.
     pub rows: Vec<DeviceImportRow>,
 }

@@ -12,7 +12,8 @@ use umbel_core::{
 };
 
 use super::{
-    DeviceImport, DeviceImportState as State, ImportStore, describe, internal_error, retry,
+    CertificateMode, DeviceImport, DeviceImportState as State, ImportStore, describe,
+    internal_error, retry,
     store::{RETENTION, decode},
 };
 use crate::{error::ServiceError, time::Moment};
@@ -22,21 +23,50 @@ const ENTRIES_MAX: usize = 100;
 /// A failure is final, so its alert resolves after this time.
 const ALERT_WINDOW: Duration = Duration::from_hours(24);
 
+/// The properties that decide whether an import repeats an earlier one.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Attempt {
+    pub(super) leading_ids: Vec<String>,
+    pub(super) certificates: CertificateMode,
+    /// Whether the caller could write all devices when the import completed.
+    pub(super) is_unscoped: bool,
+}
+
 #[derive(Clone, Serialize, Deserialize)]
 struct Entry {
     id: String,
     /// The key of the caller's list, which holds the lease.
     #[serde(rename = "list")]
     list_key: String,
-    /// With `total`, recognizes a repeated file, even after cells were corrected.
-    first_id: String,
+    #[serde(default)]
+    attempt: Attempt,
     total: usize,
+    #[serde(default)]
+    failed_rows: usize,
     updated_at: Moment,
     /// A copy, because the CLI deletes a failed import after it has saved the keys.
     failure: Option<String>,
 }
 
 impl Entry {
+    /// Whether this import does the work of `earlier`, whose failed rows may be corrected or deleted.
+    fn repeats(&self, earlier: &Self) -> bool {
+        let is_same_caller = self.list_key == earlier.list_key;
+        let earlier_ids = &earlier.attempt.leading_ids;
+        let is_same_file = if earlier_ids.is_empty() {
+            is_same_caller && self.total == earlier.total
+        } else {
+            let rows_min = earlier.total.saturating_sub(earlier.failed_rows);
+            (rows_min..=earlier.total).contains(&self.total)
+                && earlier_ids
+                    .iter()
+                    .any(|id| self.attempt.leading_ids.contains(id))
+        };
+        is_same_file
+            && (is_same_caller || self.attempt.is_unscoped)
+            && self.attempt.certificates >= earlier.attempt.certificates
+    }
+
     /// `stored` is the import in its caller's list.
     fn finding(&self, stored: Option<&DeviceImport>, now: Timestamp) -> Option<Finding> {
         let (problem, since) = match (&self.failure, stored) {
@@ -71,9 +101,7 @@ fn parse(stored: Option<&str>) -> Result<Vec<Entry>, ServiceError> {
 /// Idempotent. A completed import replaces the earlier attempts with its file.
 fn apply(entries: &mut Vec<Entry>, entry: &Entry, state: State) {
     entries.retain(|other| {
-        let is_repeated = state == State::Completed
-            && other.first_id == entry.first_id
-            && other.total == entry.total;
+        let is_repeated = state == State::Completed && entry.repeats(other);
         let retention = if other.failure.is_some() {
             ALERT_WINDOW
         } else {
@@ -100,14 +128,15 @@ impl ImportStore {
     pub(super) async fn update_alert_state(
         &self,
         import: &DeviceImport,
-        first_id: &str,
+        attempt: &Attempt,
     ) -> Result<(), ServiceError> {
         let now = self.services.clock.shared();
         let entry = &Entry {
             id: import.id.clone(),
             list_key: self.key.clone(),
-            first_id: first_id.to_owned(),
+            attempt: attempt.clone(),
             total: import.total,
+            failed_rows: import.counts.failed,
             updated_at: now.into(),
             failure: describe_failure(import),
         };
@@ -169,8 +198,9 @@ mod tests {
         Entry {
             id: id.to_string(),
             list_key: String::new(),
-            first_id: "a".to_owned(),
+            attempt: Attempt::default(),
             total: 1,
+            failed_rows: 0,
             updated_at: START.into(),
             failure: None,
         }
@@ -189,6 +219,22 @@ mod tests {
         assert!(alerts(Duration::from_mins(1)));
         assert!(!alerts(ALERT_WINDOW));
         assert!(running(0).finding(None, START).is_some());
+    }
+
+    #[test]
+    fn a_repeat_needs_the_certificates_and_the_scope_of_the_failed_import() {
+        let mut earlier = running(0);
+        earlier.attempt.leading_ids.push("a".to_owned());
+        let mut repeat = earlier.clone();
+        earlier.attempt.certificates = CertificateMode::Missing;
+        assert!(!repeat.repeats(&earlier));
+        repeat.attempt.certificates = CertificateMode::All;
+        assert!(repeat.repeats(&earlier));
+
+        repeat.list_key.push_str("another caller");
+        assert!(!repeat.repeats(&earlier));
+        repeat.attempt.is_unscoped = true;
+        assert!(repeat.repeats(&earlier));
     }
 
     #[test]

@@ -42,6 +42,8 @@ pub(super) struct Plan {
     pub(super) status: RowStatus,
     pub(super) difference: Difference,
     pub(super) needs_certificate: bool,
+    /// The import that issued the device's certificate, if the row skips a new one.
+    pub(super) earlier_import: Option<String>,
     /// `None` if the device does not exist.
     revision: Option<u64>,
     patch: String,
@@ -90,6 +92,15 @@ fn patch_keeping_marker(row: &ValidRow, stored: &Attributes) -> Result<String, S
         attributes.remove(ENROLLMENT_ATTRIBUTE);
     }
     Ok(patch.to_string())
+}
+
+/// Returns the import that [`mark_enrolled`] recorded.
+fn marked_import(attributes: &Attributes) -> Option<&str> {
+    attributes
+        .free_form
+        .get(ENROLLMENT_ATTRIBUTE)?
+        .split(' ')
+        .nth(2)
 }
 
 impl<'a> RowImporter<'a> {
@@ -205,10 +216,15 @@ impl<'a> RowImporter<'a> {
         let fields = |attributes: &Attributes| {
             members(&as_patch(attributes).to_string()).unwrap_or_default()
         };
+        let skips_certificate =
+            self.options.certificates == CertificateMode::Missing && !needs_certificate;
         Ok(Plan {
             status,
             difference: difference(&fields(&before), &fields(&next)),
             needs_certificate,
+            earlier_import: marked_import(&before)
+                .filter(|_| skips_certificate)
+                .map(str::to_owned),
             revision: current.map(|device| device.record.revision),
             patch,
             site: next.site,
@@ -234,16 +250,17 @@ impl<'a> RowImporter<'a> {
             .get(ENROLLMENT_ATTRIBUTE)
             .map_or("", String::as_str);
         let marked_id = marker.split(' ').nth(1).unwrap_or_default();
-        let is_key_available = match marker.split(' ').nth(2) {
+        let is_key_available = match marked_import(&device.record.attributes) {
             Some(import) => Box::pin(self.are_keys_available(import)).await?,
             None => true,
         };
 
         let now = self.services.clock.wall();
         let mut active = certificates.iter().filter(|certificate| {
+            // The keys of older imports can be lost too, and no marker names them.
             let is_lost = !is_key_available
                 && certificate.last_used.is_none()
-                && certificate.id.to_string() == marked_id;
+                && certificate.origin == ORIGIN;
             certificate.status == Status::Active && certificate.not_after > now && !is_lost
         });
         let is_blocked = certificates

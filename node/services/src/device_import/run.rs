@@ -1,6 +1,6 @@
 //! Previews and runs an import in batches.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{
     FutureExt as _,
@@ -18,7 +18,9 @@ use umbel_core::{
 use super::{
     CertificateMode, DeviceImport, DeviceImportCounts, DeviceImportPreview, DeviceImportRow,
     DeviceImportRowStatus as RowStatus, DeviceImportState as State, ImportCaller, ImportOptions,
-    ImportStore, describe, is_outage, retry,
+    ImportStore, describe, is_outage,
+    monitor::Attempt,
+    retry,
     row::{Effects, KeyAvailability, RowImporter, mark_enrolled},
     store::Record,
 };
@@ -48,6 +50,7 @@ pub fn preview(
         let importer = RowImporter::new(store, &available_keys, permissions, options);
         let mut counts = DeviceImportCounts::default();
         let mut rows = Vec::new();
+        let mut skipped_by_import = BTreeMap::<String, usize>::new();
         let mut ca_expiry: Option<Timestamp> = None;
         while let Some(batch) = next_batch(&mut file).await {
             let plans: Vec<_> = batch
@@ -63,6 +66,9 @@ pub fn preview(
                             counts.certificates += 1;
                             let expiry = services.issuer.signers.ca_expiry(plan.site.as_deref());
                             ca_expiry = ca_expiry.into_iter().chain(expiry).min();
+                        }
+                        if let Some(import) = plan.earlier_import {
+                            *skipped_by_import.entry(import).or_default() += 1;
                         }
                         row_report(row, plan.status, plan.difference.after.unwrap_or_default())
                     },
@@ -80,23 +86,46 @@ pub fn preview(
             }
         }
 
-        file.notes.extend(skipped_note(counts, options));
+        let mut earlier_imports = Vec::new();
+        let mut held_keys = 0_usize;
+        if !skipped_by_import.is_empty() {
+            for import in store.list().await? {
+                if let Some(skipped) = skipped_by_import.remove(&import.id) {
+                    held_keys += skipped;
+                    earlier_imports.push(import.id);
+                }
+            }
+        }
+
+        file.notes.extend(skipped_note(counts, held_keys, options));
         file.notes
             .extend(ca_expiry.map(|expiry| expiry_note(services, options, expiry)));
         Ok(DeviceImportPreview {
             total: file.total,
             counts,
             notes: file.notes,
+            earlier_imports,
             rows,
         })
     })
 }
 
 /// The server cannot know whether downloaded keys still exist.
-fn skipped_note(counts: DeviceImportCounts, options: ImportOptions) -> Option<String> {
+fn skipped_note(
+    counts: DeviceImportCounts,
+    held_keys: usize,
+    options: ImportOptions,
+) -> Option<String> {
     let skipped = counts.created + counts.updated + counts.unchanged - counts.certificates;
     (options.certificates == CertificateMode::Missing && skipped > 0).then(|| {
-        format!("Devices that already have a certificate and get no new key: {skipped}. If you do not have their keys, use --reissue (certificates=all).")
+        let advice = if held_keys == skipped {
+            "Your earlier imports hold their keys."
+        } else if held_keys > 0 {
+            "Your earlier imports hold only some of their keys. If you do not have the others, use --reissue (certificates=all)."
+        } else {
+            "If you do not have their keys, use --reissue (certificates=all)."
+        };
+        format!("Devices that already have a certificate and get no new key: {skipped}. {advice}")
     })
 }
 
@@ -123,11 +152,13 @@ pub fn start(
 ) -> BoxFuture<'static, Result<DeviceImport, ServiceError>> {
     Box::pin(async move {
         require_ca(&store.services, options)?;
+        let attempt = Attempt {
+            leading_ids: file.leading_ids.clone(),
+            certificates: options.certificates,
+            is_unscoped: false,
+        };
         let mut record = store.create(file.total).await?;
-        if let Err(error) = store
-            .update_alert_state(&record.import, &file.first_id)
-            .await
-        {
+        if let Err(error) = store.update_alert_state(&record.import, &attempt).await {
             record.import.state = State::Interrupted;
             record.import.reason = Some(describe(&error));
             store.save(&mut record).await?;
@@ -139,7 +170,7 @@ pub fn start(
             store,
             caller,
             options,
-            first_id: file.first_id.clone(),
+            attempt,
             available_keys: KeyAvailability::default(),
         };
         // After a panic, the lease expires and the import shows as interrupted.
@@ -179,7 +210,7 @@ struct Job {
     store: ImportStore,
     caller: Box<dyn ImportCaller>,
     options: ImportOptions,
-    first_id: String,
+    attempt: Attempt,
     available_keys: KeyAvailability,
 }
 
@@ -201,10 +232,19 @@ impl Job {
             record.import.reason = Some(reason);
             State::Interrupted
         });
+
+        let mut attempt = self.attempt.clone();
+        if record.import.state == State::Completed
+            && let Ok(permissions) = self.caller.authorize().await
+        {
+            attempt.is_unscoped =
+                permissions.scope(Area::Devices, Verb::Write) == AccessScope::Everything;
+        }
+
         // First, because a client can delete the import as soon as it has ended.
         if let Err(error) = self
             .store
-            .update_alert_state(&record.import, &self.first_id)
+            .update_alert_state(&record.import, &attempt)
             .await
         {
             tracing::warn!(import = %id, error = describe(&error), "cannot update the alert state of a device import");

@@ -53,6 +53,14 @@ struct CursorParam {
     cursor: Option<String>,
 }
 
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DownloadParams {
+    /// Set this if you save only some of the keys. Umbel then does not count the page as downloaded.
+    #[param(required = false, default = false)]
+    partial: bool,
+}
+
 /// The caller's imports of the last seven days.
 #[derive(Serialize, ToSchema)]
 struct DeviceImports {
@@ -165,7 +173,7 @@ async fn failures(
     audit = ("device-import", "download"),
     operation_id = "listDeviceImportCertificates",
     tag = "devices",
-    params(ImportPath, CursorParam),
+    params(ImportPath, CursorParam, DownloadParams),
     responses((status = 200, description = "A page of certificates", body = DeviceImportCertificates), ChangeErrors)
 )]
 async fn certificates(
@@ -175,12 +183,13 @@ async fn certificates(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let store = ImportStore::new(&context.services, principal.owner_name());
+    let query: DownloadParams = parameters.parse()?;
     let mut page = store
         .certificates(&import_id, position(&parameters)?)
         .await?;
     let issued = page.items.len();
     retain_permitted(&context.services, &principal.permissions, &mut page.items).await?;
-    if page.items.len() == issued {
+    if page.items.len() == issued && !query.partial {
         store.record_download(&import_id, page.pages.clone()).await;
     }
 

@@ -398,3 +398,41 @@ async fn failed_rows_alert_until_their_file_is_imported_completely() {
     admin.counts("", "id\na\nb").await;
     assert_eq!(admin.alerts().await, json!([]));
 }
+
+#[tokio::test]
+async fn an_alert_resolves_after_the_first_id_is_corrected_or_a_bad_row_is_deleted() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    let anna = User::new(&api, "anna", role("operator"));
+    for (file, corrected) in [
+        ("id\nbad id\na", "id\nbad-id\na"),
+        ("id\nb\nc\nc", "id\nb\nc"),
+    ] {
+        assert_eq!(anna.counts("", file).await["failed"], 1);
+        admin.counts("", corrected).await;
+        assert_eq!(admin.alerts().await, json!([]), "{file}");
+    }
+}
+
+#[tokio::test]
+async fn lost_keys_do_not_replace_a_revoked_certificate() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    admin.counts("certificates=missing", "id\na").await;
+    let response = admin
+        .send("POST", "devices/a/certificates/revoke", "{}")
+        .await;
+    assert!(response.status < 300, "{response:?}");
+
+    for _ in 0..2 {
+        let path = admin.start("certificates=all", "id\na").await;
+        admin.wait(&path).await;
+        admin
+            .get(&format!("{path}/certificates?partial=true"))
+            .await;
+        assert_eq!(admin.send("DELETE", &path, "").await.status, 204);
+        let counts = admin.counts("certificates=missing", "id\na").await;
+        assert_eq!(counts["failed"], 1);
+    }
+}

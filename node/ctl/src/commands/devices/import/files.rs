@@ -14,7 +14,7 @@ use crate::ownership::{Reader, create_folder, grant_read};
 
 #[derive(Deserialize)]
 pub(super) struct Credentials {
-    device: DeviceId,
+    pub(super) device: DeviceId,
     certificate: String,
     private_key: Option<String>,
 }

@@ -2,12 +2,13 @@
 
 mod files;
 
-use std::{io, path::Path, time::Duration};
+use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 use hyper::body::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use umbel_core::device_import::DeviceFile;
 
 use super::args::ImportArgs;
 use crate::{
@@ -70,7 +71,7 @@ pub(super) async fn run(
     if let Some(id) = &args.follow {
         // Report a wrong server or ID at once, without retries.
         client.get(&path(id), &[]).await?;
-        return Box::pin(follow(client, id, &args.out, style))
+        return Box::pin(follow(client, id, &args.out, 0, style))
             .await
             .map_err(|error| with_follow_hint(error, id));
     }
@@ -108,20 +109,31 @@ async fn upload(
         query.push(("certificates", mode.to_owned()));
     }
 
-    let earlier_imports = client.get(&IMPORTS, &[]).await?;
+    let list = client.get(&IMPORTS, &[]).await?;
+    let mut earlier_imports: Vec<Value> = items(&list, "items").cloned().collect();
     let saves_earlier_keys = args.certificates && !args.reissue && !args.dry_run;
-    for import in items(&earlier_imports, "items") {
-        if !saves_earlier_keys && count(import, "certificates") > 0 {
-            print_error(format!(
-                "an earlier import still holds certificates: save them with `umbel ctl device import --follow {}`",
-                field(import, "id")
-            ));
+    for import in &mut earlier_imports {
+        // The preview must see every key that a running import still issues.
+        if saves_earlier_keys && is_active(import) {
+            let id = field(import, "id");
+            *import = Box::pin(wait(client, &id)).await?;
         }
     }
 
     let preview = client
         .send_file(Method::POST, &PREVIEW, &query, body.clone())
         .await?;
+    let imports_to_save: Vec<String> = if saves_earlier_keys {
+        items(&preview, "earlier_imports").map(text).collect()
+    } else {
+        Vec::new()
+    };
+    for import in &earlier_imports {
+        let id = field(import, "id");
+        if count(import, "certificates") > 0 && !imports_to_save.contains(&id) {
+            print_unsaved_hint(&id);
+        }
+    }
     for note in items(&preview, "notes") {
         print_error(text(note));
     }
@@ -141,9 +153,13 @@ async fn upload(
     if args.certificates {
         files::prepare(&args.out).map_err(file_error(&args.out))?;
     }
-    if saves_earlier_keys {
-        Box::pin(save_earlier_keys(client, &earlier_imports, &args.out)).await?;
-    }
+    let earlier_count = Box::pin(save_earlier_keys(
+        client,
+        &imports_to_save,
+        &body,
+        &args.out,
+    ))
+    .await?;
     let id = field(
         &client
             .send_file(Method::POST, &IMPORTS, &query, body)
@@ -153,38 +169,69 @@ async fn upload(
     print_error(format!(
         "the import runs on the server. If this command ends early, use `umbel ctl device import --follow {id}`"
     ));
-    Box::pin(follow(client, &id, &args.out, style))
+    Box::pin(follow(client, &id, &args.out, earlier_count, style))
         .await
         .map_err(|error| with_follow_hint(error, &id))
 }
 
-/// A repeated import skips the devices whose keys an earlier one holds.
+fn print_unsaved_hint(id: &str) {
+    print_error(format!(
+        "an earlier import still holds certificates: save them with `umbel ctl device import --follow {id}`"
+    ));
+}
+
+/// Saves the keys that earlier imports hold for the devices of `file`, because a repeated import
+/// skips those devices. Returns the number of keys.
 async fn save_earlier_keys(
     client: &Client,
-    earlier_imports: &Value,
+    imports: &[String],
+    file: &[u8],
     out_dir: &Path,
-) -> Result<(), CommandError> {
-    let ids: Vec<_> = items(earlier_imports, "items")
-        .map(|import| field(import, "id"))
+) -> Result<usize, CommandError> {
+    if imports.is_empty() {
+        return Ok(0);
+    }
+    let devices: BTreeSet<String> = DeviceFile::new(file)
+        .map_err(CommandError::Usage)?
+        .map(|row| row.content.map_or(row.id, |valid| valid.device.to_string()))
         .collect();
-    for id in ids.iter().rev() {
-        let import = wait(client, id).await?;
-        if count(&import, "certificates") > 0 {
-            print_error(format!(
-                "saving the certificates of the earlier import {id} in {}",
-                out_dir.display()
-            ));
-            save_certificates(client, id, out_dir).await?;
+
+    let mut saved = 0;
+    for id in imports {
+        print_error(format!(
+            "saving this file's certificates from the earlier import {id} in {}",
+            out_dir.display()
+        ));
+        wait(client, id).await?;
+        let download = save_certificates(client, id, out_dir, Some(&devices)).await?;
+        saved += download.saved;
+        if download.is_complete {
+            confirm_download(client, id).await?;
             delete_saved(client, id).await;
+        } else {
+            print_unsaved_hint(id);
         }
     }
-    Ok(())
+    Ok(saved)
+}
+
+/// Reads all pages without `partial`, so that the server counts the keys as downloaded.
+async fn confirm_download(client: &Client, id: &str) -> Result<(), CommandError> {
+    let mut cursor = None;
+    loop {
+        let page = read(client, &subpath(id, "certificates"), &[], cursor).await?;
+        cursor = page.get("next").map(text);
+        if cursor.is_none() {
+            return Ok(());
+        }
+    }
 }
 
 async fn delete_saved(client: &Client, id: &str) {
     if let Err(error) = client
         .send(Method::DELETE, &path(id), &[], None, None)
         .await
+        && !matches!(error, CommandError::Refused { status: 404, .. })
     {
         print_error(format!(
             "the keys are saved, but the server still has them: {error}. Use `umbel ctl device import --delete {id}`"
@@ -206,11 +253,15 @@ fn with_follow_hint(mut error: CommandError, id: &str) -> CommandError {
     error
 }
 
+fn is_active(import: &Value) -> bool {
+    matches!(field(import, "state").as_str(), "running" | "canceling")
+}
+
 async fn wait(client: &Client, id: &str) -> Result<Value, CommandError> {
     let mut progress = Progress::start();
     loop {
-        let import = read(client, &path(id), None).await?;
-        if !matches!(field(&import, "state").as_str(), "running" | "canceling") {
+        let import = read(client, &path(id), &[], None).await?;
+        if !is_active(&import) {
             return Ok(import);
         }
         let [created, updated, unchanged, failed, _] = COUNTS.map(|name| count(&import, name));
@@ -226,19 +277,20 @@ async fn wait(client: &Client, id: &str) -> Result<Value, CommandError> {
 async fn read(
     client: &Client,
     segments: &[&str],
+    query: &[(&'static str, String)],
     cursor: Option<String>,
 ) -> Result<Value, CommandError> {
-    let query: Vec<_> = cursor
-        .into_iter()
-        .map(|cursor| ("cursor", cursor))
-        .collect();
+    let mut query = query.to_vec();
+    query.extend(cursor.map(|cursor| ("cursor", cursor)));
     retry(is_transient, || client.get(segments, &query)).await
 }
 
+/// `earlier_count` is the number of certificates that were saved from earlier imports.
 async fn follow(
     client: &Client,
     id: &str,
     out_dir: &Path,
+    earlier_count: usize,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let mut import = wait(client, id).await?;
@@ -247,7 +299,7 @@ async fn follow(
     let mut rows = Vec::new();
     let mut cursor = None;
     loop {
-        let page = read(client, &subpath(id, "failures"), cursor).await?;
+        let page = read(client, &subpath(id, "failures"), &[], cursor).await?;
         rows.extend(items(&page, "items").cloned());
         cursor = page.get("next").map(text);
         if cursor.is_none() {
@@ -257,12 +309,15 @@ async fn follow(
 
     let has_certificates = count(&import, "certificates") > 0;
     if has_certificates {
-        save_certificates(client, id, out_dir).await?;
+        save_certificates(client, id, out_dir, None).await?;
         delete_saved(client, id).await;
     }
     if let Value::Object(fields) = &mut import {
         fields.insert("rows".to_owned(), rows.into());
-        fields.extend(has_certificates.then(|| {
+        if earlier_count > 0 {
+            fields.insert("earlier_certificates".to_owned(), earlier_count.into());
+        }
+        fields.extend((has_certificates || earlier_count > 0).then(|| {
             (
                 "directory".to_owned(),
                 Value::from(out_dir.display().to_string()),
@@ -280,8 +335,19 @@ struct CertificatePage {
     next: Option<String>,
 }
 
-/// Succeeds only if every key is durable on this machine.
-async fn save_certificates(client: &Client, id: &str, out_dir: &Path) -> Result<(), CommandError> {
+struct Download {
+    saved: usize,
+    /// Whether the import has no keys of other devices.
+    is_complete: bool,
+}
+
+/// Succeeds only if every key of `devices` is durable on this machine. `None` selects all devices.
+async fn save_certificates(
+    client: &Client,
+    id: &str,
+    out_dir: &Path,
+    devices: Option<&BTreeSet<String>>,
+) -> Result<Download, CommandError> {
     let save_error = |error: io::Error| {
         CommandError::Incomplete(format!(
             "cannot save the certificates in {}: {error}. Retry with `umbel ctl device import --follow {id} --out DIR`",
@@ -292,15 +358,21 @@ async fn save_certificates(client: &Client, id: &str, out_dir: &Path) -> Result<
 
     let mut progress = Progress::start();
     let [mut saved, mut renamed, mut withheld] = [0_usize; 3];
+    let mut is_complete = true;
+    let query = [("partial", devices.is_some().to_string())];
     let mut cursor = None;
     loop {
-        let page = read(client, &subpath(id, "certificates"), cursor).await?;
+        let page = read(client, &subpath(id, "certificates"), &query, cursor).await?;
         let page: CertificatePage =
             serde_json::from_value(page).map_err(|error| save_error(error.into()))?;
         for credentials in &page.items {
+            if devices.is_some_and(|devices| !devices.contains(credentials.device.as_str())) {
+                is_complete = false;
+                continue;
+            }
             renamed += usize::from(credentials.save(out_dir, &page.ca).map_err(save_error)? > 1);
+            saved += 1;
         }
-        saved += page.items.len();
         withheld += page.withheld;
         progress.update(format!("certificates saved: {saved}"));
         cursor = page.next;
@@ -321,7 +393,7 @@ async fn save_certificates(client: &Client, id: &str, out_dir: &Path) -> Result<
             "certificates saved: {saved}. Withheld, because you may no longer change their devices: {withheld}. To discard those, use `umbel ctl device import --delete {id}`"
         )));
     }
-    Ok(())
+    Ok(Download { saved, is_complete })
 }
 
 /// Prints a preview or a result, and fails unless every row succeeded.
@@ -357,7 +429,7 @@ fn render_report(report: &Value, style: Style) -> Result<CommandOutput, CommandE
 }
 
 fn show(report: &Value, style: Style) -> String {
-    let present = ["id", "state", "directory", "total"]
+    let present = ["id", "state", "directory", "earlier_certificates", "total"]
         .into_iter()
         .filter(|name| report.get(name).is_some());
     let mut rows: Vec<_> = present.map(|name| (name, cell(report, name))).collect();
