@@ -10,7 +10,7 @@ use umbel_storage::{Table, Write, codec};
 use super::marker::Marker;
 use crate::{
     device::Work, fleet::LocalFleet, metrics::CommandKind, model::Refused, records::Rows,
-    shard::Shard, streams::checkpoint,
+    shard::Shard, sites::erasure::delete_conflicts, streams::checkpoint,
 };
 
 /// Format of a row.
@@ -181,6 +181,7 @@ pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Re
     fleet
         .call_actor(&client, CommandKind::Shadow, work, None)
         .await?;
+    delete_conflicts(shard, &device, None).await?;
 
     // The marker commits last, so it implies all other steps.
     checkpoint::erase(shard, &device, marker.put(device.as_str())?).await

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 use umbel_core::{
+    cluster::Release,
     ids::{DeviceId, Term},
     query::{Field, Value},
     sites::{SyncItem, SyncSide},
@@ -12,6 +13,7 @@ use umbel_core::{
 use umbel_storage::table::{Table, Write};
 
 use super::{
+    erasure,
     rows::{self, MARK, OutboxEntry, SiteWrites},
     rpc::{Job, LinkedSite, Task, Ticket, Verdict},
     state::SiteMark,
@@ -131,6 +133,17 @@ impl SiteTaskRunner {
         self.cache_mark(None);
         // Visit the shard's devices too: an in-flight change may still write a replica.
         self.refresh_devices().await?;
+
+        // The site keeps its history, so erasures must reach it if it joins again.
+        if self.link.side == SyncSide::Cloud && self.shard.common.oldest_release() >= Release::V0_4
+        {
+            let shard = Arc::clone(&self.shard);
+            let site = site.clone();
+            let scan = move || erasure::former_device_writes(&shard, &site);
+            let writes = umbel_storage::spawn_blocking(scan).await;
+            let writes = writes.unwrap_or(Err(Refused::Stopping))?;
+            commit(&self.shard, self.term, writes).await?;
+        }
 
         let writes = vec![
             Write::delete_prefix(Table::Replica, rows::replica_prefix(site, None)),

@@ -12,9 +12,9 @@ use umbel_core::{
 use super::{
     owner::LINK_SHARD,
     rpc::{
-        ConflictPage, CountBacklog, GetLinks, HasSynced, Incoming, Job, LinkedSite, LogConflict,
-        OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteResponse, SwapLink, Task, Ticket,
-        Verdict,
+        ClearSynced, ConflictPage, CountBacklog, GetLinks, HasSynced, Incoming, Job, LinkedSite,
+        LogConflict, OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteResponse, SwapLink,
+        Task, Ticket, Verdict,
     },
 };
 use crate::{
@@ -165,6 +165,15 @@ impl SiteStore {
             device: device.clone(),
         };
         Box::pin(self.0.0.call(request)).await
+    }
+
+    /// In the cloud: deletes the shadow history and the conflicts that the site's late changes have added.
+    pub async fn clear_synced(&self, site: &str, device: &DeviceId) -> Result<(), Refused> {
+        let request = ClearSynced {
+            site: site.to_owned(),
+            device: device.clone(),
+        };
+        Box::pin(self.0.0.call(request)).await.map(drop)
     }
 
     /// Whether the device was moved away from the site and the site has not acknowledged the move.

@@ -10,6 +10,7 @@
 mod bulk;
 pub(crate) mod change_tracking;
 pub(crate) mod client;
+pub(crate) mod erasure;
 pub(crate) mod merge_rules;
 mod owner;
 mod queries;

@@ -5,6 +5,7 @@
 //! | `Replica` | `l`, site | the site's link, in the first shard |
 //! | | `m`, site | the site's mark |
 //! | | `h`, device | the site of a deleted device, which keeps the device's shadows |
+//! | | `f`, site, 0, device | `true`: an earlier link of the site synchronized the device |
 //! | | `r`, site, 0, item | the replica |
 //! | `Outbox` | site, 0, rank, time of the change, item | the pending change |
 //! | `Conflict` | site, 0, position | the conflict |
@@ -142,11 +143,16 @@ pub(crate) fn replica_prefix(site: &str, device: Option<&DeviceId>) -> String {
     }
 }
 
-/// Includes tombstones, which remain until the site is unlinked.
-pub(super) fn has_replica(rows: Rows<'_>, site: &str, device: &DeviceId) -> Result<bool, Refused> {
+pub(super) fn former_device_key(site: &str, device: &DeviceId) -> String {
+    format!("f{site}\0{device}")
+}
+
+/// Includes tombstones, and the devices of the site's earlier links.
+pub(super) fn has_synced(rows: Rows<'_>, site: &str, device: &DeviceId) -> Result<bool, Refused> {
     let prefix = replica_prefix(site, Some(device));
     let first = rows.scan(Table::Replica, prefix.as_bytes(), None, 1)?;
-    Ok(!first.is_empty())
+    let former_key = former_device_key(site, device);
+    Ok(!first.is_empty() || rows.get(Table::Replica, former_key.as_bytes())?.is_some())
 }
 
 pub(crate) fn item_key(item: &SyncItem) -> String {

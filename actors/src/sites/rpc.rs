@@ -12,7 +12,7 @@ use umbel_core::{
 };
 
 use super::{
-    bulk,
+    bulk, erasure,
     owner::{self, LINK_SHARD},
     queries,
     rows::{self, SiteWrites},
@@ -36,6 +36,7 @@ requests! {
         LogConflict(LogConflict) since V0_2,
         SiteJob(RunSiteJob) since V0_2,
         HasSynced(HasSynced) since V0_4,
+        ClearSynced(ClearSynced) since V0_4,
     }
 }
 
@@ -320,8 +321,33 @@ impl Rpc for HasSynced {
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_of_key(self.device.as_str());
         let term = shard.term()?;
-        let has_replica = rows::has_replica(shard.rows(), &self.site, &self.device)?;
-        shard.ensure_term(term).map(|()| has_replica)
+        let has_synced = rows::has_synced(shard.rows(), &self.site, &self.device)?;
+        shard.ensure_term(term).map(|()| has_synced)
+    }
+}
+
+/// In the cloud: deletes the shadow history and the conflicts that a site's late changes have added
+/// since the device's erasure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClearSynced {
+    pub site: String,
+    pub device: DeviceId,
+}
+
+impl Rpc for ClearSynced {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.device.as_str())
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Box::pin(erasure::clear_synced(fleet, &self.site, &self.device)).await?;
+        Ok(true)
     }
 }
 

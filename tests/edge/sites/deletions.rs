@@ -56,6 +56,8 @@ fn a_deleted_person_remains_on_neither_side() {
     a_scope_selects_the_sites_and_uses_the_records_of_the_cloud(&pair);
     a_full_comparison_invalidates_list_versions(&pair);
     an_erasure_is_pending_until_the_site_has_applied_it(&pair);
+    an_erasure_covers_conflicts_and_unsent_changes(&pair);
+    an_erasure_of_a_former_device_survives_an_unlink(&pair);
 }
 
 fn unsent_enrollments_are_removed_and_newer_ones_stay(pair: &SiteFixture) {
@@ -171,4 +173,55 @@ fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
     for id in ["kept", "taken"] {
         assert!(has_sample(id) && has_versions(id), "{id}");
     }
+    let status = get(pair.cloud(), "devices/taken/history/erasure");
+    assert_eq!(status["pending_sites"], json!(["hq"]));
+}
+
+fn an_erasure_covers_conflicts_and_unsent_changes(pair: &SiteFixture) {
+    pair.line.cut();
+    pair.cloud()
+        .update_with_retry("erased", &json!({"n": "secret 1"}));
+    pair.site()
+        .update_with_retry("erased", &json!({"n": "secret 2"}));
+    pair.line.restore();
+    pair.sync();
+    assert_eq!(pair.conflicts("device=erased").len(), 1);
+
+    pair.line.cut();
+    pair.site().update_with_retry("erased", &json!({"n": 3}));
+    shell_ok(pair.cloud(), "umbel ctl device erase-history erased");
+    pair.line.restore();
+    sync_until_confirmed(pair, "erased");
+
+    assert_eq!(pair.conflicts("device=erased"), Vec::<Value>::new());
+    let versions = get(pair.cloud(), &format!("{}/versions", shadow("erased")));
+    assert!(!versions.to_string().contains("secret"), "{versions}");
+}
+
+fn an_erasure_of_a_former_device_survives_an_unlink(pair: &SiteFixture) {
+    write(
+        pair.cloud(),
+        "PUT",
+        "devices/kept",
+        &json!({"site": "plant"}),
+    );
+    pair.sync();
+
+    pair.line.cut();
+    shell_ok(pair.cloud(), "umbel ctl device erase-history kept");
+    shell_ok(pair.cloud(), "umbel ctl sites unlink hq");
+    pair.line.restore();
+    pair.join("");
+    sync_until_confirmed(pair, "kept");
+
+    let history = get(pair.site(), "devices/kept/history?metric=n");
+    assert!(history["points"][0].is_null(), "{history}");
+}
+
+fn sync_until_confirmed(pair: &SiteFixture, id: &str) {
+    eventually("the site confirms the erasure", || {
+        pair.sync();
+        let status = get(pair.cloud(), &format!("devices/{id}/history/erasure"));
+        (status["confirmed_by_sites"] == true).then_some(())
+    });
 }

@@ -54,7 +54,6 @@ impl SiteService {
         let store = self.site_store()?;
         if linked_site.side == SyncSide::Cloud {
             self.delete_site_cas(&linked_site.site).await?;
-            Box::pin(self.erasures.forget_site(&linked_site.site)).await?;
         }
         self.forget_deletions(&linked_site.site).await?;
         if store.run_scan(linked_site, &Task::Forget).await? {

@@ -11,7 +11,7 @@ use serde_json::json;
 use umbel_actors::{KvStore, Refused};
 use umbel_core::{
     ids::DeviceId,
-    sites::SyncSide,
+    sites::{ConflictReason, SyncSide},
     streams::{Erasure, ErasureLog},
     time::Timestamp,
 };
@@ -19,6 +19,7 @@ use umbel_core::{
 use super::{Erasures, STEP_TIMEOUT, rpc::AnnounceErasure};
 
 const ORDERS_PER_PAGE: usize = 128;
+const CONFLICTS_PER_PAGE: usize = 256;
 
 /// An erasure on its way to a site. Part of the wire format.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,9 @@ struct SiteCursor {
     position: u64,
     /// In the cloud: earlier erasures do not apply to the site.
     linked_at_ms: u64,
+    /// In the cloud: the highest position so far. A restore of the site does not lower it.
+    #[serde(default)]
+    confirmed: u64,
 }
 
 impl SiteCursor {
@@ -75,7 +79,7 @@ fn key(site: &str) -> String {
 }
 
 impl Erasures {
-    /// In the cloud: exempts a new site from earlier erasures. Keeps the cursor of a link that was lost with shard 0.
+    /// In the cloud: exempts a new site from earlier erasures. Keeps the cursor of an earlier link with this name.
     pub(crate) async fn add_site(&self, site: &str) -> Result<(), Refused> {
         let now = self.cluster.0.clock.shared();
         let start = |cursor: &mut SiteCursor| {
@@ -84,11 +88,6 @@ impl Erasures {
             }
         };
         self.update_cursor(site, start).await.map(drop)
-    }
-
-    pub(crate) async fn forget_site(&self, site: &str) -> Result<(), Refused> {
-        let reset = |cursor: &mut SiteCursor| *cursor = SiteCursor::default();
-        self.update_cursor(site, reset).await.map(drop)
     }
 
     /// In the cloud: records the position of a site, and returns its next orders.
@@ -101,7 +100,10 @@ impl Erasures {
             return Ok(Vec::new());
         }
         let cursor = self
-            .update_cursor(site, |cursor| cursor.position = position)
+            .update_cursor(site, |cursor| {
+                cursor.position = position;
+                cursor.confirmed = cursor.confirmed.max(position);
+            })
             .await?;
         self.refresh().await?;
 
@@ -116,6 +118,15 @@ impl Erasures {
             checks.push(store.has_synced(site, &erasure.device));
         }
         let memberships = try_join_all(checks).await?;
+
+        // The site has just sent its changes, which can be older than an erasure.
+        let mut clears = Vec::new();
+        for (erasure, is_member) in page.iter().zip(&memberships) {
+            if *is_member && erasure.number > cursor.confirmed {
+                clears.push(store.clear_synced(site, &erasure.device));
+            }
+        }
+        try_join_all(clears).await?;
 
         let now = self.cluster.0.clock.shared();
         let mut orders = Vec::new();
@@ -183,16 +194,40 @@ impl Erasures {
         Ok(links.into_keys().collect())
     }
 
-    /// Includes a site whose cursor is unavailable.
+    /// Includes a site whose state is unavailable.
     pub(super) async fn pending_sites(&self, erasure: &Erasure) -> Result<Vec<String>, Refused> {
         let mut checks = Vec::new();
         for site in self.linked_sites().await? {
             checks.push(async move {
                 let cursor = self.cursor(&site).await.unwrap_or_default();
-                cursor.lacks(erasure).then_some(site)
+                let is_pending = cursor.lacks(erasure)
+                    || self
+                        .has_name_conflict(&site, &erasure.device)
+                        .await
+                        .unwrap_or(true);
+                is_pending.then_some(site)
             });
         }
         Ok(join_all(checks).await.into_iter().flatten().collect())
+    }
+
+    /// Whether the site has its own device with this ID. The cloud cannot know if that is the same
+    /// device, so it neither orders the erasure nor reports it as confirmed.
+    async fn has_name_conflict(&self, site: &str, device: &DeviceId) -> Result<bool, Refused> {
+        let store = self.fleet.sites()?;
+        let mut after = None;
+        loop {
+            let read = store.conflicts(site, Some(device.clone()), after, CONFLICTS_PER_PAGE);
+            let page = Box::pin(read).await?;
+            let is_taken = page
+                .conflicts
+                .values()
+                .any(|conflict| conflict.details.reason == ConflictReason::NameTaken);
+            if is_taken || page.next.is_none() {
+                return Ok(is_taken);
+            }
+            after = page.next;
+        }
     }
 
     /// Returns the position up to which no site needs the log.
