@@ -66,7 +66,7 @@ fn describe_sites(erasure: &Value) -> String {
         _ => format!("the sites {}", names.join(", ")),
     };
     format!(
-        "the erasure is pending at {sites}: a site erases its data at its next sync, if it runs release 0.4\n"
+        "the erasure is pending at {sites}: a site erases its data at its next sync, if it runs release 0.4 and has no `name-taken` conflict for the device\n"
     )
 }
 
