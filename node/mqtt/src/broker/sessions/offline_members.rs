@@ -32,6 +32,10 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 /// Maximum number of members whose messages are redistributed concurrently.
 const OFFERING_MAX: usize = 64;
 
+/// Time after which a member releases its slot if there are more members than slots. Shorter than
+/// the interval between passes, so that the next pass finds the slot free.
+const TIME_SLICE: Duration = Duration::from_millis(800);
+
 /// Maximum number of members per pass. Others follow when these have no messages left.
 pub(super) const MEMBERS_PER_PASS_MAX: usize = 1_000;
 
@@ -49,16 +53,23 @@ pub(crate) struct OfflineMembers(Mutex<BTreeMap<ClientId, OfflineMember>>);
 struct OfflineMember {
     offline_since: Instant,
     is_offering: bool,
+    last_started_at: Option<Instant>,
 }
 
 impl Sessions {
     /// Starts redistribution tasks. `offline` holds the offline sessions with shared subscription
     /// messages.
-    pub(super) fn redistribute_offline(&self, offline_sessions: Vec<Arc<Mailbox>>) {
+    pub(super) fn redistribute_offline(&self, mut offline_sessions: Vec<Arc<Mailbox>>) {
         let mut tracked = self.offline_members.0.lock();
         if offline_sessions.is_empty() && tracked.is_empty() {
             return;
         }
+
+        // Round robin, so that the members of a busy group cannot keep all slots.
+        offline_sessions.sort_by_cached_key(|session| {
+            let member = tracked.get(session.client());
+            member.and_then(|member| member.last_started_at)
+        });
 
         let mut active_offers = tracked
             .values()
@@ -70,6 +81,7 @@ impl Sessions {
             let mut member = tracked.remove(&client).unwrap_or_else(|| OfflineMember {
                 offline_since: Instant::now(),
                 is_offering: false,
+                last_started_at: None,
             });
 
             let may_begin = !member.is_offering
@@ -77,6 +89,7 @@ impl Sessions {
                 && self.is_shard_ready(session.shard());
             if may_begin && self.has_connected_group_member(&session) {
                 member.is_offering = true;
+                member.last_started_at = Some(Instant::now());
                 active_offers += 1;
                 let may_reconnect = member.offline_since.elapsed() < RECONNECT_GRACE;
                 let sessions = Weak::clone(&self.weak_self);
@@ -201,19 +214,22 @@ impl Sessions {
         if has_returned {
             // The returning client did not see this row, so offer it to all members, including that
             // client.
-            self.redistribute(vec![Leftover::with_row(row, session, sequence)]);
+            self.redistribute(vec![
+                Leftover::with_row(row, session, sequence).keep_for_session(),
+            ]);
         }
         false
     }
 }
 
-/// Offers an offline member's messages until it returns, no other member is connected, or none are
-/// left.
+/// Offers an offline member's messages until it returns, no other member is connected, none are
+/// left, or its [`TIME_SLICE`] ends.
 async fn offer_queue_to_group(
     sessions: Weak<Sessions>,
     session: Arc<Mailbox>,
     may_reconnect: bool,
 ) {
+    let started_at = Instant::now();
     let mut cursor = Some(0);
     while let Some(after) = cursor {
         let Some(sessions) = sessions.upgrade() else {
@@ -223,7 +239,10 @@ async fn offer_queue_to_group(
             .offer_rows_after(&session, after, may_reconnect)
             .await;
 
-        let should_continue = session.readiness() == MemberReadiness::Offline
+        let must_yield = started_at.elapsed() >= TIME_SLICE
+            && sessions.offline_members.0.lock().len() > OFFERING_MAX;
+        let should_continue = !must_yield
+            && session.readiness() == MemberReadiness::Offline
             && sessions.has_connected_group_member(&session);
         if cursor.is_none() || !should_continue {
             if let Some(member) = sessions.offline_members.0.lock().get_mut(session.client()) {

@@ -52,6 +52,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 struct Row {
     mailbox: Arc<Mailbox>,
     sequence: u64,
+    /// [`NO_MEMBER_TIMEOUT`] starts only when the session of `mailbox` ends.
+    lasts_with_session: bool,
 }
 
 /// A message that waits for another member.
@@ -67,11 +69,26 @@ impl Leftover {
         let row = Row {
             mailbox: Arc::clone(mailbox),
             sequence,
+            lasts_with_session: false,
         };
         Self {
             delivery,
             row: Some(row),
         }
+    }
+
+    /// Keeps the row at least as long as the session's queue would have kept it.
+    pub(super) fn keep_for_session(mut self) -> Self {
+        if let Some(row) = &mut self.row {
+            row.lasts_with_session = true;
+        }
+        self
+    }
+
+    fn is_kept_for_session(&self) -> bool {
+        self.row
+            .as_ref()
+            .is_some_and(|row| row.lasts_with_session && !row.mailbox.lock().ended)
     }
 }
 
@@ -223,6 +240,7 @@ impl Sessions {
         match outcome {
             // The row stays for the shard's next owner.
             Outcome::NoMatch if is_stopping && leftover.row.is_some() => Some(Outcome::Unavailable),
+            Outcome::NoMatch if leftover.is_kept_for_session() => None,
             Outcome::NoMatch => {
                 // All messages of a group share one timeout while it has no member.
                 let since = orphaned_since.get_or_insert_with(Instant::now);
@@ -354,8 +372,9 @@ impl Sessions {
         }
     }
 
-    /// Redistributes the recovered rows from groups that the session does not subscribe to. They
-    /// belong to an earlier session of the client. Call before a proxy attaches.
+    /// Redistributes the recovered rows from groups that the session does not subscribe to. A row
+    /// does not show whether the client unsubscribed or started a new session. Call before a proxy
+    /// attaches.
     pub(crate) fn redistribute_orphaned_rows(&self, mailbox: &Arc<Mailbox>) {
         let mut leftovers = Vec::new();
         let mut after = 0;
@@ -374,12 +393,10 @@ impl Sessions {
                 let sequence = row.sequence;
                 let outbound = state.outbound();
                 let was_sent = outbound.was_sent(sequence) && !row.is_unsent();
-                outbound.reassign_row(sequence, cost(&row.message));
-                if share::should_reassign(row.qos, was_sent) {
-                    leftovers.push(Leftover::with_row(row, mailbox, sequence));
-                } else {
-                    metrics::dropped(DropReason::ConnectionEnded, 1);
-                    self.delete_soon(mailbox, sequence);
+                // Only this client may complete a QoS 2 delivery that may have started.
+                if !row.released && share::should_reassign(row.qos, was_sent) {
+                    outbound.reassign_row(sequence, cost(&row.message));
+                    leftovers.push(Leftover::with_row(row, mailbox, sequence).keep_for_session());
                 }
             }
             drop(state);

@@ -329,3 +329,37 @@ async fn a_full_group_does_not_block_redistribution_to_another() {
     both.lose_connection().await;
     assert_eq!(consume(&mut idle, 1).await, ["b".to_owned()].into());
 }
+
+#[tokio::test(start_paused = true)]
+async fn offline_members_of_a_busy_group_do_not_block_reassignment_in_another() {
+    let world = Fixture::new();
+    for number in 0..=120 {
+        let connect = connect_as(&format!("offline{number}"), V5).persistent();
+        let mut member = world.connect(connect).await;
+        let group = if number == 0 {
+            "$share/h/b"
+        } else {
+            "$share/g/a"
+        };
+        member.subscribe(group, Qos::AtLeastOnce);
+        member.disconnect().await;
+    }
+    for topic in std::iter::repeat_n("a", 360).chain(["b"]) {
+        let message = super::net::message(topic, topic, Qos::AtLeastOnce);
+        world.broker.publish(std::sync::Arc::new(message)).await;
+    }
+
+    let mut stalled = world
+        .connect(connect_as("stalled", V5).receive_maximum(1))
+        .await;
+    stalled.subscribe("$share/g/a", Qos::AtLeastOnce);
+    world.broker.sweep();
+
+    let mut idle = world.connect(connect_as("idle", V5)).await;
+    idle.subscribe("$share/h/b", Qos::AtLeastOnce);
+    for _ in 0..3 {
+        world.broker.sweep();
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    assert_eq!(idle.payloads(), ["b"]);
+}

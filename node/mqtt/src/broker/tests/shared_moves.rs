@@ -140,6 +140,68 @@ async fn the_backlog_of_a_member_that_unsubscribed_goes_to_its_group() {
     assert_eq!(reassigned(&net, &mut other).await, "1");
 }
 
+/// Moves the shard of a worker that got message 1, unsubscribed and disconnected.
+async fn move_unsubscribed_worker(net: &TestCluster, qos: Qos) {
+    let mut worker = connect_worker(net).await;
+    subscribe(&mut worker, GROUP, qos).await;
+    publish_backlog(net, qos).await;
+    assert_eq!(payloads_of(&mut worker, 1).await, ["1"]);
+    worker.unsubscribe(GROUP);
+    sleep_briefly().await;
+    worker.disconnect().await;
+
+    net.move_shard(SHARD, 3);
+    net.converged().await;
+}
+
+fn stored_rows(net: &TestCluster) -> usize {
+    let prefix = rows::prefix(&ClientId::parse(&worker_name()).unwrap());
+    let stored = net.ledger.scan(SHARD, Table::Queue, &prefix, None, 10);
+    stored.unwrap().len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_moved_backlog_of_an_unsubscribed_member_lasts_as_long_as_its_session() {
+    for (has_ended, expected) in [(false, "123"), (true, "")] {
+        let net = TestCluster::new(3).await;
+        move_unsubscribed_worker(&net, Qos::AtLeastOnce).await;
+        if has_ended {
+            end_worker_session(&net).await;
+        }
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(stored_rows(&net), expected.len());
+
+        let mut other = join_group(&net).await;
+        assert_eq!(reassigned(&net, &mut other).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unsubscribed_member_completes_its_qos_2_delivery_after_a_move() {
+    let net = TestCluster::new(3).await;
+    move_unsubscribed_worker(&net, Qos::ExactlyOnce).await;
+    let mut other = join_group(&net).await;
+    assert_eq!(reassigned(&net, &mut other).await, "23");
+
+    let mut worker = connect_worker(&net).await;
+    assert_eq!(payloads(&take(&mut worker, 1).await), ["1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leftover_rows_survive_a_shutdown_while_their_group_has_no_member() {
+    let net = TestCluster::new(3).await;
+    queue_for_offline_worker(&net, Qos::AtLeastOnce).await;
+    end_worker_session(&net).await;
+    net.converged().await;
+
+    net.broker(net.owner(SHARD).node.0).finish().await;
+    assert_eq!(stored_rows(&net), 3);
+
+    net.move_shard(SHARD, 3);
+    let mut other = join_group(&net).await;
+    assert_eq!(reassigned(&net, &mut other).await, "123");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_failover_keeps_only_the_sent_qos_2_message_from_other_members() {
     for (was_offline, has_ended) in [(false, false), (false, true), (true, false), (true, true)] {
