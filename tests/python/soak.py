@@ -30,7 +30,8 @@ TIMEOUT = 120
 # In a shorter run, caches and logs are still filling.
 LEVEL_MINUTES_MIN = 60
 # The Raft log is purged at 256 MiB, in files of 32 MiB. The lamps fill it within half an hour.
-LOG_MIB_MAX = 320
+# The state is compacted within five minutes of reaching about 550 MiB, and the copy needs space too.
+PURGED_MIB_MAX = {"log/": 320, "state/": 900}
 # History expires by whole days, so it cannot level off within a run.
 HISTORY_MIB_PER_MINUTE_MAX = 0.5
 GAUGES = {"umbel_process_open_files": "files", "umbel_process_tasks": "tasks"}
@@ -211,9 +212,9 @@ def measure(node: Node) -> Sample:
 
 def growth(name: str, values: list[float]) -> str | None:
     """Describes how a resource failed to level off, given one value per minute."""
-    if name == "log/":
+    if limit := PURGED_MIB_MAX.get(name):
         purged = any(later < earlier - 16 for earlier, later in itertools.pairwise(values))
-        return None if purged and max(values) <= LOG_MIB_MAX else f"reached {max(values):.0f} MiB (purged: {purged})"
+        return None if purged and max(values) <= limit else f"reached {max(values):.0f} MiB (purged: {purged})"
     if name == "history/":
         rate = (values[-1] - values[0]) / len(values)
         return f"grew by {rate:.2f} MiB per minute" if rate > HISTORY_MIB_PER_MINUTE_MAX else None

@@ -4,6 +4,7 @@
 mod bootstrap;
 mod cgroup;
 mod cluster;
+mod compaction;
 mod disk;
 mod disk_space;
 mod edges;
@@ -182,6 +183,7 @@ impl Node {
         tasks.push(health.log_slow_start());
         let data_dir = &config.node.data_dir;
         tasks.push(health.replica_check.start(&services.cluster, data_dir));
+        tasks.push(compaction::start(&disk, Arc::clone(&cluster.nodes)));
 
         log_ready(cluster.nodes.me(), disk.shards.shards(), started_at);
         Ok(Self {
