@@ -7270,6 +7270,8 @@ export interface components {
         DeviceImportPreview: {
             /** @description The expected results. */
             counts: components["schemas"]["DeviceImportCounts"];
+            /** @description The IDs of your imports that hold the keys of devices which get no new certificate, newest first. */
+            earlier_imports: string[];
             /** @description Assumptions about the encoding and the columns. */
             notes: string[];
             /** @description The first 1,000 failed rows, and the first 100 updated and created ones, in file order. */
@@ -16848,6 +16850,8 @@ export interface operations {
             query?: {
                 /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
+                /** @description Set this if you save only some of the keys. Umbel then does not count the page as downloaded. */
+                partial?: boolean;
             };
             header?: never;
             path: {
