@@ -42,7 +42,10 @@ ACTIONS: list[Json] = [
     {"firmware": {"artifact": "artifact-0"}},
 ]
 ALERT_RULES: list[Json] = [
-    *({"type": name} for name in ["rollout", "rollout_failures", "certificate", "node", "sink", "site", "device_import"]),
+    *(
+        {"type": name}
+        for name in ["rollout", "rollout_failures", "certificate", "node", "sink", "site", "device_import"]
+    ),
     {"type": "offline", "above": "10%", "for": "1m"},
     {"type": "query", "match": "site:hq"},
     {"type": "metric", "metric": "m", "value_above": 1.5},
