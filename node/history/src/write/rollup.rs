@@ -137,7 +137,7 @@ impl Rollup {
             });
             match result {
                 Err(error) if error.is_corruption() => {
-                    samples_folder.report_corruption(path, &error)
+                    samples_folder.report_corruption(path, &error);
                 },
                 result => result?,
             }
