@@ -20,7 +20,7 @@ use crate::{
 /// Time that a command waits for its messages. Delivery takes a commit or two, so a response
 /// normally implies delivery. Delivery to a subscriber on a full or ownerless shard continues in
 /// the background and blocks no device.
-const DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Registers the connection whose will these effects publish. `record` is the state before the effects.
 pub(super) fn register_will(

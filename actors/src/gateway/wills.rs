@@ -1,17 +1,20 @@
-//! Lets a new shard owner query which wills other nodes have already published.
+//! Lets a new shard owner or a gateway query which wills other nodes have already published.
 //!
 //! See [`crate::bookkeeping::wills`].
 
 use std::{collections::HashSet, time::Duration};
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tracing::debug;
-use umbel_core::ids::NodeId;
+use umbel_core::{
+    device::CONNECT_DELAY_MAX,
+    ids::{ClientId, NodeId, SessionEpoch},
+};
 use umbel_storage::nodes::Reachability;
 
 use super::rpc::FindPublishedWills;
-use crate::{bookkeeping::wills::WillId, router::Inner};
+use crate::{bookkeeping::wills::WillId, router::Inner, rpc::route::Route};
 
 /// Outlasts a publication, which waits up to a minute for a subscriber's shard. The query ends earlier
 /// if the node is gone.
@@ -35,6 +38,24 @@ impl Inner {
             chunks.map(|chunk| self.query_node_wills(peer.node, chunk.to_vec(), deadline))
         });
         join_all(queries).await.into_iter().flatten().collect()
+    }
+
+    /// Waits while the owner delivers the will of the connection before `epoch`, so that the messages
+    /// of the new connection cannot overtake it.
+    pub(crate) async fn await_previous_will(&self, client: &ClientId, epoch: SessionEpoch) {
+        let wills = vec![(client.clone(), SessionEpoch(epoch.0.saturating_sub(1)))];
+        let deadline = Instant::now() + CONNECT_DELAY_MAX;
+        let delivery = async {
+            match self.find_route(self.fleet.shard(client)) {
+                Route::Remote(owner) => self.query_node_wills(owner.node, wills, deadline).await,
+                Route::Local | Route::Unavailable => {
+                    self.fleet.common.wills.filter_published(wills).await
+                },
+            }
+        };
+        if timeout_at(deadline, delivery).await.is_err() {
+            debug!(%client, "accepted a connect before its previous will was delivered");
+        }
     }
 
     async fn query_node_wills(

@@ -29,6 +29,7 @@ use umbel_storage::nodes::Nodes;
 use crate::{
     bookkeeping::congestion::{BUSY_RETRY_DELAY, QUEUE_TIMEOUT},
     controllers::frames,
+    device::publish::DELIVERY_TIMEOUT,
     feed::Events,
     fleet::{
         self, LocalFleet,
@@ -230,6 +231,7 @@ impl FleetRouter {
         let shard = inner.fleet.shard(client);
         let guard = inner.gateway.begin_connect(shard.id, client);
         let mut last_disconnect = guard.previous_disconnect();
+        let has_will_delay = connect.will.as_ref().is_some_and(|will| will.delay > 0);
 
         let started_at = Instant::now();
         let local = loop {
@@ -261,6 +263,15 @@ impl FleetRouter {
             });
             inner.call_shard(shard, request, FailoverWait::Short).await
         };
+
+        // A takeover publishes the previous will, and so does a clean start during a will delay. An
+        // owner that responds within its delivery timeout has delivered that will.
+        if let Ok(opened) = &opened
+            && (opened.taken_over.is_some() || (has_will_delay && !opened.session_present))
+            && started_at.elapsed() >= DELIVERY_TIMEOUT
+        {
+            Box::pin(inner.await_previous_will(client, opened.epoch)).await;
+        }
 
         let mut is_superseded = false;
         let completed = opened.and_then(|opened| {

@@ -75,3 +75,4 @@ pub use record::{
 pub use relay::{
     BRIDGE_PUBLISHER_PREFIX, Relay, RelayState, RelayStatus, RelayWatch, RelayedMessage, Signal,
 };
+pub use will::CONNECT_DELAY_MAX;

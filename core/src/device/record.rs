@@ -170,6 +170,7 @@ pub struct PendingWill {
     /// Each epoch has at most one will.
     pub epoch: SessionEpoch,
     pub will: Will,
+    /// Once `sent`, the time of sending.
     #[serde(rename = "due")]
     pub due_at: Timestamp,
     /// The publish effect was emitted. After a crash it is emitted again, so a will is published at

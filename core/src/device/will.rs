@@ -20,7 +20,7 @@ const REPLACEMENT_MARK: Timestamp = Timestamp::from_millis(1);
 
 /// Longest time for which a will delays its client's next connect. One unavailable subscriber must
 /// not lock the client out.
-const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
+pub const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 impl DeviceRecord {
     /// Returns the unconfirmed wills that a connect waits for, because its messages could overtake them.
@@ -162,6 +162,8 @@ impl RecordUpdate<'_> {
         };
 
         pending.sent = true;
+        // A grace period sends a will late, and a session's end sends it early. Connects wait from now.
+        pending.due_at = now;
         let effect = publish_effect(pending, now);
         self.mark_durable();
         self.after_reply(effect);

@@ -96,6 +96,33 @@ async fn a_reconnect_waits_for_the_previous_will_for_a_bounded_time() {
 }
 
 #[tokio::test]
+async fn a_connect_waits_for_the_will_that_it_releases() {
+    // Node 3 owns the shard. Without a will delay, the second connect is a takeover.
+    for (gateway, delay) in [(2, 0), (3, 0), (2, 60)] {
+        let net = TestCluster::new(3).await;
+        let mut request = connect_request(Some(will("bye", delay)));
+        request.expiry = delay;
+        request.clean_start = true;
+        let epoch = net
+            .connect(1, "d", request.clone())
+            .await
+            .expect("admitted");
+        if delay > 0 {
+            assert_eq!(net.disconnect(1, "d", epoch, LOST).await, Ok(()));
+        }
+
+        let is_over = stall_wills(&net);
+        let mut connect = Box::pin(net.connect(gateway, "d", request));
+        let early = tokio::time::timeout(Duration::from_secs(1), &mut connect).await;
+        assert!(early.is_err(), "gateway {gateway}, delay {delay}");
+
+        is_over.send_replace(true);
+        connect.await.expect("admitted");
+        assert_eq!(net.count("bye"), 1);
+    }
+}
+
+#[tokio::test]
 async fn a_reconnect_waits_for_no_will_while_a_node_is_too_old() {
     let net = TestCluster::new(3).await;
     net.node(3).nodes.set_oldest_release(Release::V0_3);

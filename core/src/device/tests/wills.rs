@@ -118,3 +118,22 @@ fn the_end_of_a_session_sends_its_delayed_will() {
     assert_eq!(bench.feed(step.timer()).wills(), 1);
     assert!(bench.feed(will_timer(&step)).is_noop());
 }
+
+#[test]
+fn a_connect_waits_for_a_will_that_a_grace_period_delayed() {
+    let mut bench = Fixture::new("d");
+    let epoch = bench
+        .connect(with_will(default_connect(), 0))
+        .opened()
+        .epoch;
+    let grace = bench.feed(Input::GatewayLost { epoch }).timer();
+    bench.wait(120);
+    bench.feed(grace);
+
+    assert_eq!(
+        bench.record().awaited_wills(bench.now).collect::<Vec<_>>(),
+        [epoch]
+    );
+    bench.wait(10);
+    assert_eq!(bench.record().awaited_wills(bench.now).count(), 0);
+}
