@@ -34,6 +34,8 @@ pub(crate) struct RemainingRows {
     pub(crate) highest_sent: u64,
     /// Rows that are not known to be committed, or are already being reassigned.
     pub(crate) unsettled: BTreeSet<u64>,
+    /// A write is in flight that removes the unsent flag of some rows.
+    pub(crate) is_clearing_unsent: bool,
     /// Acknowledged.
     pub(crate) deleting: BTreeSet<u64>,
 }
@@ -89,6 +91,7 @@ impl Outbound {
     /// See [`RemainingRows`].
     pub(crate) fn remaining_rows(&self) -> RemainingRows {
         RemainingRows {
+            is_clearing_unsent: self.is_clearing_unsent,
             has_shared: !self.groups.is_empty(),
             base_sequence: self.base_sequence,
             next_sequence: self.next_sequence,

@@ -7,6 +7,7 @@
 
 use std::{
     collections::BTreeMap,
+    mem,
     sync::{
         Arc, Weak,
         atomic::{AtomicUsize, Ordering},
@@ -16,7 +17,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::time::{self, Instant};
-use umbel_core::{ids::ClientId, share, supervision::critical};
+use umbel_core::{cluster::Release, ids::ClientId, message::Qos, share, supervision::critical};
 use umbel_storage::{Table, Write};
 
 use super::Sessions;
@@ -34,6 +35,9 @@ const NO_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Rows of an ended session that are read at a time.
 const PAGE: usize = 256;
+
+/// Size at which a write of unsent flags takes no further row.
+const FLAG_WRITE_BYTES: usize = 256 * 1024;
 
 /// Delay between attempts to find a member with capacity. It starts short, because new messages
 /// compete for the same capacity.
@@ -174,7 +178,7 @@ impl Sessions {
         }
 
         let leftovers = leftovers.into_iter().map(Into::into);
-        let (leftovers, dropped): (Vec<Leftover>, Vec<_>) =
+        let (mut leftovers, dropped): (Vec<Leftover>, Vec<_>) =
             leftovers.partition(|leftover| self.leftovers.add(leftover));
         metrics::dropped(DropReason::QueueFull, dropped.len());
         let backups = dropped
@@ -186,6 +190,8 @@ impl Sessions {
             metrics::dropped(DropReason::ConnectionEnded, leftovers.len());
             return; // the process ends
         };
+
+        drop(self.flag_unsent(&mut leftovers));
 
         // One task per group, so that a full group blocks no other.
         let mut groups = BTreeMap::<_, Vec<_>>::new();
@@ -200,6 +206,38 @@ impl Sessions {
                 redistribute_group(Weak::clone(&self.weak_self), leftovers),
             ));
         }
+    }
+
+    /// Stores that the client never got these QoS 2 rows. Otherwise the shard's next owner would keep
+    /// them for the client ID, which may have a new session. Call before a row can be deleted.
+    fn flag_unsent(&self, leftovers: &mut [Leftover]) -> Pending {
+        let mut pending = Pending::Ready(Outcome::Done);
+        if self.common.nodes.oldest_release() < Release::V0_4 {
+            return pending;
+        }
+
+        let mut unflagged = leftovers
+            .iter_mut()
+            .filter_map(|leftover| Some((leftover.row.as_ref()?, &mut leftover.delivery)))
+            .filter(|(_, delivery)| delivery.qos == Qos::ExactlyOnce && !delivery.is_unsent())
+            .peekable();
+        let mut writes = Vec::new();
+        let mut bytes = 0;
+        while let Some((row, delivery)) = unflagged.next() {
+            delivery.set_unsent(true);
+            bytes += cost(&delivery.message);
+            let key = rows::queue_key(row.mailbox.client(), row.sequence);
+            writes.push(Write::put(Table::Queue, key, rows::encode_queued(delivery)));
+
+            let is_last = unflagged
+                .peek()
+                .is_none_or(|(next, _)| !Arc::ptr_eq(&next.mailbox, &row.mailbox));
+            if is_last || bytes >= FLAG_WRITE_BYTES {
+                pending = pending.and(self.write(&row.mailbox, mem::take(&mut writes)));
+                bytes = 0;
+            }
+        }
+        pending
     }
 
     /// Waits for pending redistributions before shutdown.
@@ -310,7 +348,7 @@ impl Sessions {
         }));
     }
 
-    /// Completes when the rows that are not redistributed are deleted.
+    /// Completes when the rows that are not redistributed are deleted, and the others are flagged.
     fn triage_rows(&self, mailbox: &Arc<Mailbox>, rows: &RemainingRows) -> Pending {
         let mut pending = Pending::Ready(Outcome::Done);
         let shard = mailbox.shard();
@@ -350,7 +388,10 @@ impl Sessions {
                         && share::should_reassign(queued.qos, was_sent && !queued.is_unsent())
                 };
                 match delivery.filter(|_| !rows.deleting.contains(&sequence)) {
-                    Some(delivery) if is_reassignable(&delivery) => {
+                    Some(mut delivery) if is_reassignable(&delivery) => {
+                        if rows.is_clearing_unsent {
+                            delivery.set_unsent(false);
+                        }
                         leftovers.push(Leftover::with_row(delivery, mailbox, sequence));
                     },
                     unwanted => {
@@ -365,6 +406,7 @@ impl Sessions {
             if !deletions.is_empty() {
                 pending = pending.and(self.write(mailbox, deletions));
             }
+            pending = pending.and(self.flag_unsent(&mut leftovers));
             self.redistribute(leftovers);
             if is_last {
                 return pending;

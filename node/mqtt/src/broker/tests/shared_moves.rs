@@ -255,3 +255,28 @@ async fn rows_get_the_unsent_flag_only_if_all_nodes_read_it() {
         assert_eq!(stored.unwrap()[0].1[0], format);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_qos_2_backlog_of_an_ended_session_skips_the_next_session_after_a_move() {
+    let net = TestCluster::new(3).await;
+    let set_release = |release| {
+        for node in 1..=3 {
+            net.node(node).nodes.set_oldest_release(release);
+        }
+    };
+    // These rows lack the unsent flag, like those for a free member.
+    set_release(Release::V0_3);
+    queue_for_offline_worker(&net, Qos::ExactlyOnce).await;
+    set_release(Release::V0_4);
+    end_worker_session(&net).await;
+    let mut worker = connect_worker(&net).await;
+    subscribe(&mut worker, "unrelated", Qos::ExactlyOnce).await;
+    worker.disconnect().await;
+
+    net.move_shard(SHARD, 3);
+    net.converged().await;
+    let mut worker = connect_worker(&net).await;
+    let mut other = join_group(&net).await;
+    assert_eq!(reassigned(&net, &mut other).await, "123");
+    assert!(worker.payloads().is_empty());
+}
