@@ -4,6 +4,7 @@ use umbel_core::{
     changes::history::History,
     ids::{ClientId, DeviceId},
     shadow::ShadowKind,
+    time::Timestamp,
 };
 use umbel_storage::{Table, Write};
 
@@ -16,6 +17,10 @@ use crate::{
     records::{self, Rows},
     router::FleetRouter,
 };
+
+const ERASURE_PAGE: usize = 64;
+/// Size at which one proposal takes no further row.
+const ERASURE_PAGE_BYTES: usize = 256 << 10;
 
 impl FleetRouter {
     /// Returns the recent changes of `desired`, or `None` until every node runs release 0.4.
@@ -78,4 +83,29 @@ pub(crate) fn delete_all(rows: Rows<'_>, client: &ClientId) -> Result<Option<Wri
     let prefix = records::client_prefix(client);
     let first = rows.scan(Table::ShadowHistory, &prefix, None, 1)?;
     Ok((!first.is_empty()).then(|| Write::delete_prefix(Table::ShadowHistory, prefix)))
+}
+
+/// Applies [`History::erase_until`] to the device's next rows. Returns one write per row, in key order.
+pub(crate) fn erase_page(
+    rows: Rows<'_>,
+    client: &ClientId,
+    cutoff: Timestamp,
+    after: Option<&[u8]>,
+) -> Result<Vec<Write>, Refused> {
+    let prefix = records::client_prefix(client);
+    let mut writes = Vec::new();
+    let mut bytes = 0;
+    for (key, row) in rows.scan(Table::ShadowHistory, &prefix, after, ERASURE_PAGE)? {
+        let stored: History = decode(rows, &row).unwrap_or_default();
+        if let Some(kept) = stored.erase_until(cutoff) {
+            bytes += row.len();
+            writes.push(Write::put(Table::ShadowHistory, key, encode(&kept)?));
+        } else {
+            writes.push(Write::delete(Table::ShadowHistory, key));
+        }
+        if bytes >= ERASURE_PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(writes)
 }

@@ -11,7 +11,7 @@ use umbel_storage::spawn_blocking;
 
 use super::{Start, history, owner};
 use crate::{
-    device::Work,
+    device::{HistoryRange, Work},
     fleet::LocalFleet,
     metrics::CommandKind,
     model::Refused,
@@ -189,7 +189,7 @@ impl Rpc for DeleteHistory {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let work = Work::DeleteHistory(Some(self.kind));
+        let work = Work::DeleteHistory(HistoryRange::Shadow(self.kind));
         fleet
             .call_actor(&self.client, CommandKind::Shadow, work, None)
             .await

@@ -145,8 +145,8 @@ impl CommandContext<'_> {
             Work::Sync(command) => {
                 return Box::pin(self.sync(*command, cache)).await.map(|()| None);
             },
-            Work::DeleteHistory(kind) => {
-                return Box::pin(self.delete_history(kind)).await.map(|()| None);
+            Work::DeleteHistory(range) => {
+                return Box::pin(self.delete_history(range)).await.map(|()| None);
             },
             Work::Alarm(Alarm::Silence) => {
                 return Box::pin(self.handle_heartbeat_timeout(cache)).await;

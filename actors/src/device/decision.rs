@@ -14,7 +14,7 @@ use umbel_core::{
 };
 use umbel_storage::Write;
 
-use super::{cache::DeviceCache, decide::CommandContext};
+use super::{HistoryRange, cache::DeviceCache, decide::CommandContext};
 use crate::{
     changes::{history, metrics::CONTRACT_VIOLATIONS},
     model::Refused,
@@ -167,15 +167,36 @@ impl CommandContext<'_> {
         history::put(client, kind, &next).map(Some)
     }
 
-    pub(super) async fn delete_history(&self, kind: Option<ShadowKind>) -> Result<(), Refused> {
-        let write = match kind {
-            Some(kind) => Some(history::delete(self.slot.id(), &kind)),
-            None => history::delete_all(self.shard.rows(), self.slot.id())?,
+    pub(super) async fn delete_history(&self, range: HistoryRange) -> Result<(), Refused> {
+        let client = self.slot.id();
+        let cutoff = match range {
+            HistoryRange::Shadow(kind) => {
+                let write = history::delete(client, &kind);
+                return self.persist(vec![write], true).await;
+            },
+            HistoryRange::Until(cutoff) => self.history_cutoff(cutoff),
         };
-        match write {
-            Some(write) => self.persist(vec![write], true).await,
-            None => self.shard.ensure_term_for(self.slot.id(), self.term),
+
+        let mut after: Option<Vec<u8>> = None;
+        loop {
+            let writes = history::erase_page(self.shard.rows(), client, cutoff, after.as_deref())?;
+            let Some(last) = writes.last() else {
+                return self.shard.ensure_term_for(client, self.term);
+            };
+            after = Some(last.key.clone());
+            self.persist(writes, true).await?;
         }
+    }
+
+    /// An entry has a node's wall time or the cluster time. Clock skew must not keep an erased one.
+    fn history_cutoff(&self, cutoff: Timestamp) -> Timestamp {
+        let clock = &self.shard.common.clock;
+        let age_ms = clock.shared().millis().saturating_sub(cutoff.millis());
+        if age_ms == 0 {
+            return Timestamp::from_millis(u64::MAX);
+        }
+        let wall_ms = clock.wall().millis().saturating_sub(age_ms);
+        cutoff.max(Timestamp::from_millis(wall_ms))
     }
 
     fn record_progress(

@@ -32,6 +32,7 @@ use umbel_core::{
     device::{Input, Reply},
     ids::NodeId,
     shadow::{Request, ShadowKind},
+    time::Timestamp,
 };
 
 use self::{cache::DeviceCache, decide::decide};
@@ -61,8 +62,15 @@ pub(crate) enum Work {
     Expire(Expired),
     /// A site sync job.
     Sync(Box<sync::SyncCommand>),
-    /// Deletes the history of `desired` of one shadow, or of all shadows.
-    DeleteHistory(Option<ShadowKind>),
+    DeleteHistory(HistoryRange),
+}
+
+/// A part of a device's history of `desired`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum HistoryRange {
+    Shadow(ShadowKind),
+    /// The changes of all shadows up to the cutoff of an erasure.
+    Until(Timestamp),
 }
 
 /// Expired data of a device. The actor checks again before removing it.

@@ -9,8 +9,14 @@ use umbel_storage::{Table, Write, codec};
 
 use super::marker::Marker;
 use crate::{
-    device::Work, fleet::LocalFleet, metrics::CommandKind, model::Refused, records::Rows,
-    shard::Shard, sites::erasure::delete_conflicts, streams::checkpoint,
+    device::{HistoryRange, Work},
+    fleet::LocalFleet,
+    metrics::CommandKind,
+    model::Refused,
+    records::Rows,
+    shard::Shard,
+    sites::erasure::delete_conflicts,
+    streams::checkpoint,
 };
 
 /// Format of a row.
@@ -177,7 +183,7 @@ pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Re
     // From now on, a delayed report or handover cannot bring the values back.
     fleet.common.erasures.write().insert(erasure);
     shard.last_heartbeats.forget(&client);
-    let work = Work::DeleteHistory(None);
+    let work = Work::DeleteHistory(HistoryRange::Until(marker.cutoff));
     fleet
         .call_actor(&client, CommandKind::Shadow, work, None)
         .await?;

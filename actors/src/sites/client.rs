@@ -7,6 +7,7 @@ use umbel_core::{
     ids::DeviceId,
     lists::ListId,
     sites::{Backlog, Conflict, Content, Link, Replica, SyncItem, SyncSide, content},
+    streams::Erasure,
 };
 
 use super::{
@@ -158,7 +159,7 @@ impl SiteStore {
         extract(self.0.0.call(request).await?)
     }
 
-    /// Whether the device belongs to the site, or did so before its move or deletion.
+    /// Whether the device belongs to the site, did so before its move or deletion, or has visited it.
     pub async fn has_synced(&self, site: &str, device: &DeviceId) -> Result<bool, Refused> {
         let request = HasSynced {
             site: site.to_owned(),
@@ -167,11 +168,12 @@ impl SiteStore {
         Box::pin(self.0.0.call(request)).await
     }
 
-    /// In the cloud: deletes the shadow history and the conflicts that the site's late changes have added.
-    pub async fn clear_synced(&self, site: &str, device: &DeviceId) -> Result<(), Refused> {
+    /// In the cloud: deletes the old shadow values and the conflicts that the site's late changes have added.
+    pub async fn clear_synced(&self, site: &str, erasure: &Erasure) -> Result<(), Refused> {
         let request = ClearSynced {
             site: site.to_owned(),
-            device: device.clone(),
+            device: erasure.device.clone(),
+            cutoff: erasure.cutoff,
         };
         Box::pin(self.0.0.call(request)).await.map(drop)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use umbel_core::{
     ids::{ClientId, DeviceId},
     sites::{Conflict, ConflictReason, SyncItem},
+    time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
 
@@ -13,7 +14,11 @@ use super::{
     rows::{self, StoredReplica},
 };
 use crate::{
-    device::Work, fleet::LocalFleet, metrics::CommandKind, model::Refused, records::Rows,
+    device::{HistoryRange, Work},
+    fleet::LocalFleet,
+    metrics::CommandKind,
+    model::Refused,
+    records::Rows,
     shard::Shard,
 };
 
@@ -22,11 +27,12 @@ pub(super) async fn clear_synced(
     fleet: &LocalFleet,
     site: &str,
     device: &DeviceId,
+    cutoff: Timestamp,
 ) -> Result<(), Refused> {
     let client = ClientId::from(device.clone());
     let shard = fleet.shard(&client);
     if accepts_shadows(shard.rows(), site, device)? {
-        let work = Work::DeleteHistory(None);
+        let work = Work::DeleteHistory(HistoryRange::Until(cutoff));
         fleet
             .call_actor(&client, CommandKind::Shadow, work, None)
             .await?;

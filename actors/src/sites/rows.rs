@@ -6,6 +6,7 @@
 //! | | `m`, site | the site's mark |
 //! | | `h`, device | the site of a deleted device, which keeps the device's shadows |
 //! | | `f`, site, 0, device | `true`: an earlier link of the site synchronized the device |
+//! | | `v`, site, 0, device | `true`: a device from elsewhere reported at the site, which has not registered it |
 //! | | `r`, site, 0, item | the replica |
 //! | `Outbox` | site, 0, rank, time of the change, item | the pending change |
 //! | `Conflict` | site, 0, position | the conflict |
@@ -147,12 +148,34 @@ pub(super) fn former_device_key(site: &str, device: &DeviceId) -> String {
     format!("f{site}\0{device}")
 }
 
-/// Includes tombstones, and the devices of the site's earlier links.
+fn visitor_key(site: &str, device: &DeviceId) -> String {
+    format!("v{site}\0{device}")
+}
+
+/// Records whether erasures cover a site's data under an ID that belongs elsewhere. A device that
+/// the site has registered can be a different one. Since 0.4.
+pub(crate) fn visitor_write(
+    site: &str,
+    device: &DeviceId,
+    is_registered: bool,
+) -> Result<Write, Refused> {
+    let key = visitor_key(site, device);
+    if is_registered {
+        return Ok(Write::delete(Table::Replica, key));
+    }
+    put(Table::Replica, key, &true)
+}
+
+/// Includes tombstones, visitors, and the devices of the site's earlier links.
 pub(super) fn has_synced(rows: Rows<'_>, site: &str, device: &DeviceId) -> Result<bool, Refused> {
     let prefix = replica_prefix(site, Some(device));
     let first = rows.scan(Table::Replica, prefix.as_bytes(), None, 1)?;
-    let former_key = former_device_key(site, device);
-    Ok(!first.is_empty() || rows.get(Table::Replica, former_key.as_bytes())?.is_some())
+    for key in [former_device_key(site, device), visitor_key(site, device)] {
+        if rows.get(Table::Replica, key.as_bytes())?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(!first.is_empty())
 }
 
 pub(crate) fn item_key(item: &SyncItem) -> String {

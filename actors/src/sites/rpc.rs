@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{
     ids::{DeviceId, NodeId, ShardId},
     sites::{Backlog, Conflict, Content, Link, Replica, SyncItem, SyncSide},
+    time::Timestamp,
 };
 
 use super::{
@@ -304,7 +305,7 @@ impl Rpc for LogConflict {
     }
 }
 
-/// Checks whether a device belongs to a site, or did so before its move or deletion.
+/// Checks whether a device belongs to a site, did so before its move or deletion, or has visited it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HasSynced {
     pub site: String,
@@ -326,12 +327,13 @@ impl Rpc for HasSynced {
     }
 }
 
-/// In the cloud: deletes the shadow history and the conflicts that a site's late changes have added
+/// In the cloud: deletes the old shadow values and the conflicts that a site's late changes have added
 /// since the device's erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClearSynced {
     pub site: String,
     pub device: DeviceId,
+    pub cutoff: Timestamp,
 }
 
 impl Rpc for ClearSynced {
@@ -346,7 +348,8 @@ impl Rpc for ClearSynced {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Box::pin(erasure::clear_synced(fleet, &self.site, &self.device)).await?;
+        let clear = erasure::clear_synced(fleet, &self.site, &self.device, self.cutoff);
+        Box::pin(clear).await?;
         Ok(true)
     }
 }

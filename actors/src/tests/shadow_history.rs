@@ -1,6 +1,6 @@
 //! The history of `desired`, and contracts over MQTT.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
 use umbel_core::{
@@ -23,7 +23,7 @@ use super::{
     Fixture, OutboxCall, client, device, fast_config, request, router::net::TestCluster, version,
     wire_format::hex,
 };
-use crate::{FleetRouter, caller};
+use crate::{FleetRouter, caller, ports::Clock as _};
 
 const AT: Timestamp = Timestamp::from_millis(5);
 
@@ -454,4 +454,33 @@ async fn an_import_cannot_write_a_reserved_report() {
     };
     let reply = world.shadow("d", import).await.unwrap();
     assert!(matches!(reply, shadow::Reply::Rejected(rejection) if rejection.error.code == 403));
+}
+
+#[tokio::test]
+async fn a_late_erasure_keeps_the_newer_changes_without_the_replaced_values() {
+    let world = Fixture::new(fast_config()).await;
+    let router = &world.router;
+    send(router, json!({"desired": {"a": {"n": "secret", "k": 0}}})).await;
+    let cutoff = world.clock.shared() + Duration::from_secs(1);
+    world.clock.advance(Duration::from_secs(2));
+    for desired in [json!({"b": 1}), json!({"a": {"n": 2}}), json!({"b": 3})] {
+        send(router, json!({ "desired": desired })).await;
+    }
+
+    let erasure = router.record_erasure(&device("d"), cutoff).await.unwrap();
+    router.clear_erased_device(erasure).await.unwrap();
+
+    let kept = history(router).await;
+    assert!(!format!("{kept:?}").contains("secret"), "{kept:?}");
+    assert_eq!(kept.clone().erase_until(cutoff).as_ref(), Some(&kept));
+    let revisions = kept.into_revisions().into_iter();
+    let states: Vec<Value> = revisions
+        .map(|revision| Json::Object(revision.desired).to_text().parse().unwrap())
+        .collect();
+    let expected = [
+        json!({"a": {"n": 2, "k": 0}, "b": 3}),
+        json!({"a": {"n": 2, "k": 0}, "b": 1}),
+        json!({"a": {"k": 0}, "b": 1}),
+    ];
+    assert_eq!(states, expected);
 }

@@ -3,7 +3,7 @@
 //! The history is stored apart from the change log, so that reports cannot evict it. It holds the
 //! latest state, and for each change the merge patch that undoes it.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -162,6 +162,37 @@ impl History {
                 .back()
                 .is_none_or(|first| Some(&first.edit.author) != reader);
         }
+    }
+
+    /// Removes the changes up to `cutoff`. Returns `None` if no change remains.
+    ///
+    /// The later states lose the older values that are no longer current, because the other end of a
+    /// site link may have replaced those before the cutoff.
+    pub fn erase_until(mut self, cutoff: Timestamp) -> Option<Self> {
+        let is_erased = |entry: &Entry| entry.edit.at <= cutoff;
+        if let Some(kept_count) = self.entries.iter().position(is_erased) {
+            self.base_version = self.entries.get(kept_count)?.version;
+            self.dropped += (self.entries.len() - kept_count) as u64;
+            self.entries.truncate(kept_count);
+        }
+
+        let current = members(self.desired.as_deref().unwrap_or("{}")).ok()?;
+        let mut base = current.clone();
+        let mut redo_patches = Vec::new();
+        for entry in &self.entries {
+            let before = apply_merge_patch(&base, &members(&entry.undo_patch).ok()?);
+            redo_patches.push(difference(&before, &base));
+            base = before;
+        }
+
+        let mut state = common_fields(&base, &current);
+        self.hides_base |= state != base;
+        for (entry, patch) in self.entries.iter_mut().zip(&redo_patches).rev() {
+            let after = apply_merge_patch(&state, patch);
+            entry.undo_patch = Json::Object(difference(&after, &state)).to_text();
+            state = after;
+        }
+        (!self.entries.is_empty()).then_some(self)
     }
 
     /// Adds a change of `desired`.
@@ -401,6 +432,17 @@ pub fn field_changes(before: &JsonObject, after: &JsonObject) -> Vec<FieldChange
         }
     }
     changes
+}
+
+fn common_fields(left: &JsonObject, right: &JsonObject) -> JsonObject {
+    let fields = left.iter().filter_map(|(name, value)| {
+        let common = match (value, right.get(name)?) {
+            (Json::Object(left), Json::Object(right)) => Json::Object(common_fields(left, right)),
+            (_, other) => (value == other).then(|| value.clone())?,
+        };
+        Some((Arc::clone(name), common))
+    });
+    fields.collect()
 }
 
 fn desired_json(shadow: &Shadow) -> Option<&str> {

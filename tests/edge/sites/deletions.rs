@@ -143,8 +143,12 @@ fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
         |id: &str| get(site, &format!("{}/versions", shadow(id)))["items"][0].is_object();
     // The site's device with this ID is unrelated to the cloud's.
     write(pair.cloud(), "PUT", "devices/taken", &json!({}));
-    for id in ["erased", "deleted", "kept", "taken"] {
-        write(site, "PUT", &format!("devices/{id}"), &json!({}));
+    let elsewhere = json!({"site": "plant"});
+    write(pair.cloud(), "PUT", "devices/carried", &elsewhere);
+    for id in ["erased", "deleted", "kept", "taken", "carried"] {
+        if id != "carried" {
+            write(site, "PUT", &format!("devices/{id}"), &json!({}));
+        }
         site.update_with_retry(id, &json!({"n": 1}));
         let mut device = site.connect(Session::new(id));
         device.publish(&format!("umbel/devices/{id}/telemetry"), r#"{"n":1}"#);
@@ -155,6 +159,7 @@ fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
     pair.line.cut();
     for command in [
         "erase-history taken",
+        "erase-history carried",
         "erase-history erased",
         "delete deleted --shadows --history",
     ] {
@@ -165,7 +170,7 @@ fn an_erasure_is_pending_until_the_site_has_applied_it(pair: &SiteFixture) {
     pair.join("");
     pair.sync();
 
-    for id in ["erased", "deleted"] {
+    for id in ["erased", "deleted", "carried"] {
         let status = get(pair.cloud(), &format!("devices/{id}/history/erasure"));
         assert_eq!(status["confirmed_by_sites"], true, "{status}");
         assert!(!has_sample(id) && !has_versions(id), "{id}");
@@ -190,12 +195,19 @@ fn an_erasure_covers_conflicts_and_unsent_changes(pair: &SiteFixture) {
     pair.line.cut();
     pair.site().update_with_retry("erased", &json!({"n": 3}));
     shell_ok(pair.cloud(), "umbel ctl device erase-history erased");
+    let sides = [(pair.cloud(), "in_cloud"), (pair.site(), "at_site")];
+    for (node, field) in sides {
+        node.update_with_retry("erased", &json!({ field: "newest" }));
+    }
     pair.line.restore();
     sync_until_confirmed(pair, "erased");
 
     assert_eq!(pair.conflicts("device=erased"), Vec::<Value>::new());
-    let versions = get(pair.cloud(), &format!("{}/versions", shadow("erased")));
-    assert!(!versions.to_string().contains("secret"), "{versions}");
+    for (node, _) in sides {
+        let versions = get(node, &format!("{}/versions", shadow("erased"))).to_string();
+        assert!(!versions.contains("secret"), "{versions}");
+        assert!(versions.contains("newest"), "{versions}");
+    }
 }
 
 fn an_erasure_of_a_former_device_survives_an_unlink(pair: &SiteFixture) {

@@ -1,6 +1,7 @@
 //! Handles, in the cloud, a site's changes to a device that does not belong to that site.
 
 use umbel_core::{
+    cluster::Release,
     ids::DeviceId,
     sites::{
         ConflictReason, ConflictingWrite, Content, FieldConflict, SyncItem, SyncSide, content,
@@ -13,7 +14,7 @@ use crate::{
     device::{cache::DeviceCache, decide::CommandContext},
     model::Refused,
     sites::{
-        rows::SiteWrites,
+        rows::{SiteWrites, visitor_write},
         rpc::{Incoming, LinkedSite},
     },
 };
@@ -69,6 +70,15 @@ impl CommandContext<'_> {
                 changes.store(stored, true)?;
             }
             return Ok(changes.writes);
+        }
+
+        if is_record
+            && self.shard.common.oldest_release() >= Release::V0_4
+            && let Some(fields) = remote.content()
+            && let Some((_, is_registered)) = content::decode_record(&fields)
+        {
+            let write = visitor_write(&link.site, device, is_registered)?;
+            changes.writes.push(write);
         }
 
         let (reason, at) = if is_record {

@@ -1,6 +1,6 @@
 //! Erasures across site links. Each site follows the cloud's log, and reports its position.
 //!
-//! A site learns only the IDs of its present and former devices. It confirms every position, because
+//! A site learns only the IDs of its present, former and visiting devices. It confirms every position, because
 //! the cloud knows all devices of a site only after a sync.
 
 use std::time::Duration;
@@ -123,7 +123,7 @@ impl Erasures {
         let mut clears = Vec::new();
         for (erasure, is_member) in page.iter().zip(&memberships) {
             if *is_member && erasure.number > cursor.confirmed {
-                clears.push(store.clear_synced(site, &erasure.device));
+                clears.push(store.clear_synced(site, erasure));
             }
         }
         try_join_all(clears).await?;
@@ -211,8 +211,8 @@ impl Erasures {
         Ok(join_all(checks).await.into_iter().flatten().collect())
     }
 
-    /// Whether the site has its own device with this ID. The cloud cannot know if that is the same
-    /// device, so it neither orders the erasure nor reports it as confirmed.
+    /// Whether the site has its own device with this ID. If the site registered it, it can be another
+    /// device, so the cloud neither orders the erasure nor reports it as confirmed.
     async fn has_name_conflict(&self, site: &str, device: &DeviceId) -> Result<bool, Refused> {
         let store = self.fleet.sites()?;
         let mut after = None;
