@@ -49,14 +49,16 @@ impl Scope {
         kind != Resource::Site || self.0.covers_site(Verb::Read, name.as_str())
     }
 
-    /// Rejects a caller with a device scope, because the response counts all devices.
+    /// Rejects a partial or empty scope, because the response counts all devices.
     pub fn require_unrestricted(&self, subject: &str) -> Result<FleetScope, ServiceError> {
-        if self.is_partial() {
-            let detail =
-                format!("{subject} cover the whole fleet: use credentials without a device scope");
-            return Err(ServiceError::new(ErrorKind::Forbidden).with_detail(detail));
-        }
-        Ok(FleetScope(()))
+        let remedy = if self.is_empty() {
+            "that may read all devices"
+        } else {
+            "without a device scope"
+        };
+        self.require_fleet(&format!(
+            "{subject} cover the whole fleet: use credentials {remedy}"
+        ))
     }
 
     /// Returns `None` for a partial or empty scope.
@@ -85,7 +87,11 @@ impl Scope {
     pub(crate) fn narrow(&self, filter: Filter) -> Filter {
         match &self.0 {
             AccessScope::Devices(selector) => filter.within_scope(selector),
-            AccessScope::Nothing | AccessScope::Everything => filter,
+            // Every device has an ID, so `*` matches all of them.
+            AccessScope::Nothing => {
+                filter.within_scope(&Query::parse("NOT *").expect("a valid query"))
+            },
+            AccessScope::Everything => filter,
         }
     }
 
@@ -162,7 +168,11 @@ mod tests {
     fn fleet_wide_requests_reject_partial_and_empty_scopes() {
         let partial = AccessScope::Devices(Query::parse("type:door").unwrap());
         for scope in [partial, AccessScope::Nothing] {
-            let error = Scope(scope).require_fleet("reason").unwrap_err();
+            let scope = Scope(scope);
+            let error = scope.require_unrestricted("counts").unwrap_err();
+            assert_eq!(error.kind, ErrorKind::Forbidden);
+
+            let error = scope.require_fleet("reason").unwrap_err();
             assert_eq!(error.kind, ErrorKind::Forbidden);
             assert_eq!(error.detail.as_deref(), Some("reason"));
         }

@@ -21,7 +21,7 @@ const RESOURCE_CONCURRENCY: usize = 8;
 const TARGET_BATCH_SIZE: usize = 32;
 
 const fn is_filtered(scope: &Scope, kind: Kind) -> bool {
-    scope.is_partial() && matches!(kind, Kind::Configuration | Kind::Rollout)
+    !scope.is_unrestricted() && matches!(kind, Kind::Configuration | Kind::Rollout)
 }
 
 /// Lists the resources of a kind that the scope hides.
@@ -60,6 +60,9 @@ pub(crate) async fn is_visible(
 ) -> Result<bool, Refused> {
     if !is_filtered(scope, kind) {
         return Ok(true);
+    }
+    if scope.is_empty() {
+        return Ok(false);
     }
 
     let matches_any = async |filter| {
@@ -122,7 +125,7 @@ pub(crate) async fn redacted(
     kind: Kind,
     resource: Arc<Resource>,
 ) -> Arc<Resource> {
-    if kind != Kind::Rollout || !scope.is_partial() {
+    if kind != Kind::Rollout || scope.is_unrestricted() {
         return resource;
     }
 
