@@ -16,7 +16,7 @@ use umbel_core::{
     json::{self, JsonObject, apply_merge_patch, members},
     time::parse_span,
 };
-use umbel_services::{access::Principal, time::Moment};
+use umbel_services::{access::Principal, catalog::writes, time::Moment};
 use utoipa::ToSchema;
 
 use super::{
@@ -182,10 +182,8 @@ async fn upload(
         caller: caller.name.to_string(),
     };
     let store_change = async {
-        services
-            .catalog
-            .change(services.catalog.prepare(change).await?.change)
-            .await
+        let prepared = writes::prepare(services, &caller.permissions, change).await?;
+        services.catalog.change(prepared.change).await
     };
     store_change
         .await

@@ -14,6 +14,7 @@ use umbel_core::{device::Attributes, ids::DeviceId, json::JsonObject, query::Que
 use umbel_services::{
     access::Scope,
     devices::{
+        DeviceWrite,
         arn::{arn, thing_id},
         as_patch,
     },
@@ -139,9 +140,14 @@ async fn create(
             .collect(),
         ..attributes.clone()
     };
-    call.grantor()
-        .check_record(&thing, existing.as_ref(), &next)
-        .await?;
+    let write = DeviceWrite::authorize(
+        &call.services,
+        &call.principal,
+        &thing,
+        existing.as_ref(),
+        Some(&next),
+    )
+    .await?;
 
     // A registered thing is not created again, so skip its validation.
     let existing = existing.filter(|existing| existing.record.listed);
@@ -149,7 +155,7 @@ async fn create(
         validate_attributes(&call, &empty, &attributes)?;
     }
 
-    let (device, change) = match call.services.devices.create(&thing, patch).await {
+    let (device, change) = match write.create(patch).await {
         Ok(device) => (device, Change::created(&audit_fields(&attributes))),
         Err(EditError::Exists) => {
             let device = find_thing(&call, &scope, &thing).await?;
@@ -221,20 +227,22 @@ pub(super) async fn edit(
     for _ in 0..ATTEMPTS {
         let device = find_thing(call, scope, thing).await?;
         let current = &device.record.attributes;
-        let revision = device.record.revision;
         let Some(patch) = patch(&device)? else {
             return Ok(respond(Change::Nothing));
         };
 
         let next = patched(current, &patch)?;
         validate_attributes(call, current, &next)?;
-        call.grantor()
-            .check_record(thing, Some(&device), &next)
-            .await?;
+        let write = DeviceWrite::authorize(
+            &call.services,
+            &call.principal,
+            thing,
+            Some(&device),
+            Some(&next),
+        )
+        .await?;
 
-        // Write only the revision that was authorized.
-        let update = call.services.devices.patch(thing, patch, Some(revision));
-        match update.await {
+        match write.patch(patch).await {
             Ok(_) => {
                 let change = Change::replaced(Some(&audit_fields(current)), &audit_fields(&next));
                 return Ok(respond(change));

@@ -10,7 +10,7 @@ use umbel_core::{
 };
 use umbel_pki::{Signer, SigningRequest};
 use umbel_services::{
-    access::Scope,
+    access::{Grantor, Scope},
     devices::registry_events::change_catalog,
     provisioning::enrolment::{CertificateSource, EnrolmentCredential, EnrolmentRequest, enrol},
 };
@@ -382,9 +382,11 @@ async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
         ..services.certificates.read(&old.pem).unwrap()
     };
     let scope = Scope::UNRESTRICTED;
+    let caller = admin();
+    let grantor = Grantor::new(services, &caller.permissions);
     let registration = services
         .certificates
-        .prepare_registration(&scope, record, Vec::new());
+        .prepare_registration(&scope, grantor, record, None, None);
     registration.await.unwrap().commit().await.unwrap();
 
     let request = EnrolmentRequest {

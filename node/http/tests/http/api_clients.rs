@@ -113,12 +113,8 @@ async fn quarantined_devices_are_listed_and_released() {
         .expect("a list")
         .is_empty()
     {
-        drop(
-            services
-                .devices
-                .create(&device(CRASHING_DEVICE), "{}".into())
-                .await,
-        );
+        let id = device(CRASHING_DEVICE);
+        drop(Box::pin(services.fleet.create_device(&id, "{}".into())).await);
         sleep(Duration::from_millis(500)).await;
     }
     let listed = api.get("/api/v1/quarantine").await.json();

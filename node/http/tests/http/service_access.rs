@@ -1,23 +1,29 @@
 //! Services check the caller themselves, without a handler or middleware.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use umbel_actors::Filter;
 use umbel_core::{
-    access::{Area, Permissions, Verb},
+    access::{AccessScope, Area, Permissions, Verb},
     configurations::ConfigShadow,
+    device::Attributes,
+    ids::ClientId,
     lists::ListId,
     query::Query,
     rules::ShadowKey,
     shadow::ShadowKind,
 };
 use umbel_history::{Position, QueryResult, Sample};
+use umbel_mqtt::broker::diagnostics::TraceSettings;
 use umbel_services::{
     access::{
-        Principal, Scope,
+        Grantor, Principal, Scope,
         data_plane::{Credential, DataPlane, ListNamedShadows, ListRetained},
+        topics::WatchAccess,
     },
+    clients::traces,
     configurations::{Reporter, record_reported_version},
+    devices::{DeviceWrite, RetainedCleanup, ShadowCleanup},
     error::{Kind, ServiceError},
     history::{device_target, retain_in_scope, whole_fleet},
     import, lists,
@@ -25,7 +31,7 @@ use umbel_services::{
 };
 
 use crate::{
-    node::device,
+    node::{NOW, device},
     support::{Api, MERGE},
 };
 
@@ -159,4 +165,50 @@ fn a_denial_names_the_device_scope_as_its_cause() {
         .require(Area::Cluster, Verb::Write)
         .unwrap_err();
     assert!(error.detail.unwrap().contains("device scope"));
+}
+
+#[tokio::test]
+async fn an_empty_scope_counts_no_devices() {
+    let api = Api::new().await;
+    api.node.add_device("lamp", "{}").await;
+    let devices = &api.node.services.devices;
+
+    for (scope, count) in [(Scope::UNRESTRICTED, 1), (Scope(AccessScope::Nothing), 0)] {
+        let response = devices.count_devices(&scope, Filter::default(), None).await;
+        assert_eq!(response.unwrap().tally.count, count);
+    }
+}
+
+#[tokio::test]
+async fn writes_and_diagnostics_outside_the_scope_are_forbidden() {
+    let api = Api::new().await;
+    api.node.add_device("lamp", "{}").await;
+    let services = &api.node.services;
+    let lamp = device("lamp");
+    let client = ClientId::from(lamp.clone());
+    let new_device = device("new");
+    let attributes = Attributes::default();
+    let settings = TraceSettings {
+        started_at: NOW,
+        ends_at: NOW + Duration::from_mins(1),
+        has_payloads: true,
+    };
+
+    for (caller, error) in [(admin(), None), (door_admin(), Some(Kind::Forbidden))] {
+        let write = DeviceWrite::authorize(services, &caller, &new_device, None, Some(&attributes));
+        assert_eq!(error_kind(write.await), error);
+
+        let grantor = Grantor::new(services, &caller.permissions);
+        let shadows = ShadowCleanup::authorize(grantor, &lamp).await;
+        assert_eq!(error_kind(shadows), error);
+        let retained = RetainedCleanup::authorize(grantor, &lamp).await;
+        assert_eq!(error_kind(retained), error);
+
+        let watch = WatchAccess::authorize(services, &caller, "umbel/devices/lamp/#").await;
+        assert_eq!(error_kind(watch), error);
+        let started = traces::start(services, &caller, &client, settings).await;
+        assert_eq!(error_kind(started), error);
+        let entries = traces::read(services, &caller, &client, &[]).await;
+        assert_eq!(error_kind(entries), error);
+    }
 }

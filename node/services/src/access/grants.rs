@@ -12,15 +12,23 @@ use umbel_core::{
     escalation::{EscalationError, Grant},
     ids::{ClientId, DeviceId, Name},
     policy::Holder,
+    provisioning::TemplateSpec,
     query::QueryableDevice,
     shadow::{self, Reply, ShadowKind},
     time::Timestamp,
 };
 
+use super::FleetScope;
 use crate::{
     Services,
     error::{Kind, ServiceError},
 };
+
+/// Proof that the caller may create a claim certificate for a template.
+#[derive(Clone, Copy)]
+pub struct ClaimAccess<'a> {
+    pub(crate) template: &'a Name,
+}
 
 /// A caller whose grants are checked.
 #[derive(Clone, Copy)]
@@ -43,7 +51,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks a write of a device's attributes. `current` is `None` if the write creates the device.
-    pub async fn check_record(
+    pub(crate) async fn check_record(
         self,
         id: &DeviceId,
         current: Option<&DeviceView>,
@@ -73,7 +81,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks a certificate with these policies for a device that will have the attributes `next`.
-    pub fn check_certificate(
+    pub(crate) fn check_certificate(
         self,
         (id, current): (&DeviceId, Option<&DeviceView>),
         next: &Attributes,
@@ -86,7 +94,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks that an existing certificate may authenticate a device.
-    pub async fn check_assignment(
+    pub(crate) async fn check_assignment(
         self,
         certificate: &Certificate,
         id: &DeviceId,
@@ -110,7 +118,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks that a device may get the inline policies that a certificate has.
-    pub fn check_inline_policies(
+    pub(crate) fn check_inline_policies(
         self,
         certificate: &Certificate,
         id: &DeviceId,
@@ -121,7 +129,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks that a policy may be attached to a certificate.
-    pub fn check_attachment(
+    pub(crate) fn check_attachment(
         self,
         certificate: &Certificate,
         policy: &Name,
@@ -133,7 +141,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks an inline policy, which replaces any attached policy of its name.
-    pub fn check_inline_attachment(
+    pub(crate) fn check_inline_attachment(
         self,
         certificate: &Certificate,
         policy: &Name,
@@ -145,7 +153,7 @@ impl<'a> Grantor<'a> {
         self.check(Grant::Inline(document, self.check_holder(certificate)?))
     }
 
-    pub fn check_detachment(
+    pub(crate) fn check_detachment(
         self,
         certificate: &Certificate,
         policy: &Name,
@@ -170,7 +178,10 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks a change of a certificate that can connect as several devices.
-    pub fn check_many_devices(self, certificate: &Certificate) -> Result<(), EscalationError> {
+    pub(crate) fn check_many_devices(
+        self,
+        certificate: &Certificate,
+    ) -> Result<(), EscalationError> {
         self.check(Grant::SharedName(&certificate.id.to_string()))
     }
 
@@ -182,8 +193,22 @@ impl<'a> Grantor<'a> {
         Err(ServiceError::new(Kind::Forbidden).with_detail("registering a certificate without its CA needs all permissions on devices, shadows and clients, without a device scope"))
     }
 
+    /// Checks that the caller has all access that a template grants. A claim can provision any new device.
+    pub fn authorize_claim(
+        self,
+        _scope: FleetScope,
+        template: &Name,
+    ) -> Result<ClaimAccess<'_>, EscalationError> {
+        let catalog = &self.services.catalog;
+        let resource = catalog.read(|catalog| catalog.get(Resource::Template, template).cloned());
+        if let Some(spec) = resource.and_then(|resource| TemplateSpec::from_resource(&resource)) {
+            self.check(Grant::Claim(&spec))?;
+        }
+        Ok(ClaimAccess { template })
+    }
+
     /// Checks the use of a common name, which many devices may share.
-    pub fn check_common_name(self, name: &str) -> Result<(), EscalationError> {
+    pub(crate) fn check_common_name(self, name: &str) -> Result<(), EscalationError> {
         if self.is_shared(name) {
             self.check(Grant::SharedName(name))?;
         }
@@ -195,7 +220,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks that the caller has a permission for a device, or for all devices if there is no such device.
-    pub async fn has_permission(
+    pub(crate) async fn has_permission(
         self,
         id: &DeviceId,
         area: Area,

@@ -17,7 +17,7 @@ pub(crate) mod visibility;
 pub(crate) use self::scope::query_subject;
 pub use self::{
     caller::{Caller, PolicyCaller},
-    grants::Grantor,
+    grants::{ClaimAccess, Grantor},
     principal::{AuthMethod, Principal},
     quota::{ByteRate, Permit, Pool, Requester, Reserve, Share, Shares},
     rate_limit::{RateLimiter, RemainingQuota, WINDOW, address_key},

@@ -10,7 +10,7 @@ use umbel_core::{
     streams::Author,
     topic::device_scope,
 };
-use umbel_mqtt::broker::PublishError;
+use umbel_mqtt::broker::{PublishError, diagnostics::Watch};
 
 use super::{PolicyCaller, Principal, Scope};
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Checks that the caller may read or write all topics of a filter.
-pub async fn authorize_topics(
+pub(crate) async fn authorize_topics(
     services: &Services,
     principal: &Principal,
     topics: &str,
@@ -56,6 +56,31 @@ pub async fn authorize_topics(
         return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
     }
     Ok(())
+}
+
+/// Proof that the caller may read all topics of a filter.
+pub struct WatchAccess<'a> {
+    principal: &'a Principal,
+    filter: &'a str,
+}
+
+impl<'a> WatchAccess<'a> {
+    pub async fn authorize(
+        services: &Services,
+        principal: &'a Principal,
+        filter: &'a str,
+    ) -> Result<Self, ServiceError> {
+        authorize_topics(services, principal, filter, Verb::Read).await?;
+        Ok(Self { principal, filter })
+    }
+
+    pub async fn subscribe(self, services: &Services) -> Result<Watch, ServiceError> {
+        let watch = services.broker.watch(self.filter, &self.principal.name);
+        watch.await.map_err(|reason| {
+            let detail = format!("the broker refused to subscribe: {}", reason.label());
+            ServiceError::new(Kind::Overloaded).with_detail(detail)
+        })
+    }
 }
 
 /// Publishes on behalf of an API caller. The outer error is a failed authorization.

@@ -215,7 +215,7 @@ impl CatalogService {
     }
 
     /// Hashes secrets and runs the validation that needs node-local data.
-    pub fn prepare(&self, change: Change) -> BoxFuture<'_, Result<PreparedChange, Refused>> {
+    pub(crate) fn prepare(&self, change: Change) -> BoxFuture<'_, Result<PreparedChange, Refused>> {
         let now = self.clock.wall();
         Box::pin(async move {
             sinks::check(&self.store, &change)?;

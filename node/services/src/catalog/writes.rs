@@ -4,17 +4,38 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use umbel_core::{
+    access::Permissions,
     catalog::{Change, Conditions, Kind, RevisionMatch, Verb},
     escalation::Grant,
     ids::Name,
 };
 
-use super::Refused;
+use super::{PreparedChange, Refused};
 use crate::{
     Services,
     access::{FleetScope, Grantor, Principal},
     devices::registry_events::change_catalog,
 };
+
+/// Authorizes and validates a change, and hashes its secrets.
+pub async fn prepare(
+    services: &Services,
+    permissions: &Permissions,
+    change: Change,
+) -> Result<PreparedChange, Refused> {
+    Grantor::new(services, permissions).check(Grant::Change(&change))?;
+    services.catalog.prepare(change).await
+}
+
+/// Like [`prepare`], for a resource that is tested but not stored.
+pub async fn prepare_test(
+    services: &Services,
+    permissions: &Permissions,
+    change: Change,
+) -> Result<PreparedChange, Refused> {
+    Grantor::new(services, permissions).check(Grant::Test(&change))?;
+    services.catalog.prepare(change).await
+}
 
 /// Commits a change unless it grants more than the caller has. Returns the new revision.
 pub async fn commit(
@@ -22,8 +43,7 @@ pub async fn commit(
     principal: &Principal,
     change: Change,
 ) -> Result<u64, Refused> {
-    Grantor::new(services, &principal.permissions).check(Grant::Change(&change))?;
-    let prepared = services.catalog.prepare(change).await?;
+    let prepared = prepare(services, &principal.permissions, change).await?;
     let outcome = change_catalog(services, prepared.change).await?;
     Ok(outcome.revision())
 }

@@ -34,7 +34,11 @@ use super::{
     parse::parse_certificate_record,
     settings::{IssuerSettings, ValiditySettings},
 };
-use crate::{access::FleetScope, identity::AccessControl, provisioning::Hooks};
+use crate::{
+    access::{ClaimAccess, FleetScope},
+    identity::AccessControl,
+    provisioning::Hooks,
+};
 
 /// Validity of a temporary claim certificate for manual provisioning. Same as on AWS.
 const CLAIM_VALIDITY: Duration = Duration::from_mins(5);
@@ -383,10 +387,9 @@ impl CertificateIssuer {
     /// Issues an unregistered claim certificate for one template, valid for a few minutes.
     pub fn issue_claim_certificate(
         &self,
-        _scope: FleetScope,
-        template: &Name,
+        access: ClaimAccess<'_>,
     ) -> Result<ClaimCertificate, IssuanceError> {
-        let (certificate, private) = self.signers.issue_claim(template, CLAIM_VALIDITY)?;
+        let (certificate, private) = self.signers.issue_claim(access.template, CLAIM_VALIDITY)?;
         Ok(ClaimCertificate {
             keys: PemKeyPair {
                 public: public_key_pem(&certificate.der),

@@ -10,13 +10,14 @@ use umbel_core::{
         Month, Status,
     },
     cluster::Release,
+    escalation::EscalationError,
     ids::{ClientId, DeviceId, Name},
     time::Timestamp,
 };
 
 use super::{CertificateService, ScopedCertificate};
 use crate::{
-    access::{FleetScope, Scope},
+    access::{FleetScope, Grantor, Scope},
     catalog,
     error::{Kind, ServiceError},
 };
@@ -27,7 +28,7 @@ pub enum Refused {
     /// The shard owner or a rule rejected the operation.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// The revocation list could not be changed.
+    /// The revocation list or the catalog could not be changed, or the caller may not grant this access.
     #[error(transparent)]
     List(#[from] catalog::Refused),
     /// The target of the operation does not exist.
@@ -41,6 +42,12 @@ pub enum Refused {
 impl From<umbel_actors::Refused> for Refused {
     fn from(refused: umbel_actors::Refused) -> Self {
         Self::Certificate(refused.into())
+    }
+}
+
+impl From<EscalationError> for Refused {
+    fn from(error: EscalationError) -> Self {
+        Self::List(error.into())
     }
 }
 
@@ -62,7 +69,7 @@ pub struct AgePage {
     pub next: Option<(Timestamp, CertificateId)>,
 }
 
-/// A registration that has passed the scope check.
+/// A registration that has passed the scope and escalation checks.
 pub struct Registration<'a> {
     service: &'a CertificateService,
     certificate: Certificate,
@@ -80,18 +87,39 @@ impl CertificateService {
         self.parse_pem(pem)
     }
 
-    /// Requires the devices of the certificate and of the `related` records to be in the scope.
+    /// Authorizes a registration. The scope must contain the requested device, the device of the
+    /// `existing` record, and the device that the certificate itself names.
     pub fn prepare_registration<'a>(
         &'a self,
         scope: &'a Scope,
+        grantor: Grantor<'a>,
         certificate: Certificate,
-        mut related: Vec<Certificate>,
+        existing: Option<Certificate>,
+        named_device: Option<DeviceId>,
     ) -> BoxFuture<'a, Result<Registration<'a>, ServiceError>> {
         Box::pin(async move {
-            related.push(certificate.clone());
+            if certificate.is_trusted_without_ca() {
+                grantor.check_registration_without_ca()?;
+            }
+
+            let mut related = vec![certificate.clone()];
+            related.extend(existing.clone());
+            related.extend(named_device.map(|device| Certificate {
+                device: Some(device),
+                ..certificate.clone()
+            }));
             if related.len() > self.filter_by_scope(scope, related).await.len() {
                 let detail = "this certificate does not belong to a device in your device scope";
                 return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
+            }
+
+            grantor.check_common_name(&certificate.common_name)?;
+            // A certificate that names its device authenticates that device without a record.
+            if let Some(device) = &certificate.device
+                && device.as_str() != certificate.common_name
+            {
+                let record = existing.as_ref().unwrap_or(&certificate);
+                grantor.check_assignment(record, device).await?;
             }
             Ok(Registration {
                 service: self,

@@ -4,6 +4,7 @@ mod diagnostics;
 mod model;
 mod peers;
 pub(crate) mod rpc;
+pub mod traces;
 
 use std::sync::Arc;
 
@@ -203,10 +204,7 @@ impl ClientService {
     }
 
     /// Asks every node about traces or slow consumers.
-    pub fn diagnose(
-        &self,
-        request: DiagnosticsRequest,
-    ) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+    fn diagnose(&self, request: DiagnosticsRequest) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
         self.gather_diagnosis(request).boxed()
     }
 

@@ -8,6 +8,7 @@ mod model;
 mod queries;
 pub mod registry_events;
 mod tombstones;
+mod writes;
 
 use std::sync::Arc;
 
@@ -30,6 +31,7 @@ pub use self::{
     edits::{contention_problem, ensure_listed, is_race, validate_attributes},
     group_restrictions::check_group_change,
     model::{CLASSIC, State, as_patch, presence},
+    writes::{DeviceWrite, RetainedCleanup, ShadowCleanup},
 };
 use crate::{catalog::CatalogService, clients::ClientService};
 
@@ -74,7 +76,7 @@ impl DeviceService {
     }
 
     /// Creates a device from a JSON registration. Fails with [`EditError::Exists`] if it exists.
-    pub fn create<'a>(
+    pub(crate) fn create<'a>(
         &'a self,
         id: &'a DeviceId,
         registration: Bytes,
@@ -85,7 +87,7 @@ impl DeviceService {
 
     /// Applies a JSON merge patch (RFC 7396) to a device's attributes, under the core crate's
     /// rules.
-    pub fn patch<'a>(
+    pub(crate) fn patch<'a>(
         &'a self,
         id: &'a DeviceId,
         patch: Bytes,

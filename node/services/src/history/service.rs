@@ -21,9 +21,11 @@ use super::{
     erasure::Erasures,
     overlap::subtract_copies,
     restore_gaps::RestoreGaps,
+    scope::retain_in_scope,
 };
 use crate::{
     Services,
+    access::Scope,
     cluster::{
         ClusterService,
         rpc::{NodeRpc, Replies},
@@ -96,6 +98,22 @@ impl<'a> HistoryReader<'a> {
                 "the query timed out: use a shorter time range, fewer devices, or a step of whole hours",
             )),
         }
+    }
+
+    /// Like [`Self::try_query`], but omits the samples and buckets of the devices outside the scope.
+    /// A series must have `by_device` set.
+    pub async fn try_query_in_scope(
+        &mut self,
+        scope: &Scope,
+        query: Query,
+    ) -> Result<Option<QueryResult>, ServiceError> {
+        let mut result = self.try_query(query.clone()).await?;
+        if let Some(result) = &mut result
+            && let Query::Samples { devices, .. } | Query::Series { devices, .. } = &query
+        {
+            Box::pin(retain_in_scope(self.services, scope, devices, result)).await?;
+        }
+        Ok(result)
     }
 
     pub async fn query(&mut self, query: Query) -> Result<QueryResult, ServiceError> {

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 use umbel_core::{
     catalog::{Change, Conditions, Decision, Kind, Resource, Verb, decide},
-    escalation::Grant,
     ids::Name,
 };
-use umbel_services::access::{Grantor, Principal};
+use umbel_services::{access::Principal, catalog::writes};
 
 use super::{problem, read, resource_not_found};
 use crate::{api::Context, problem::Problem};
@@ -29,10 +28,11 @@ pub(in crate::api) async fn validate(
         conditions: Conditions::default(),
         caller: principal.name.to_string(),
     };
-    Grantor::new(services, &principal.permissions).check(Grant::Test(&change))?;
 
     let to_problem = |error| problem(error, &Conditions::default());
-    let prepared = services.catalog.prepare(change).await.map_err(to_problem)?;
+    let prepared = writes::prepare_test(services, &principal.permissions, change)
+        .await
+        .map_err(to_problem)?;
     let resource = read(context, |catalog| {
         decide(catalog, &prepared.change, 0, services.clock.wall()).map(|decision| match decision {
             Decision::Put(resource) => Some(Arc::new(resource)),

@@ -11,13 +11,12 @@ use axum::{
 use umbel_core::{
     access::{self, AccessScope, Area, Permissions},
     catalog::{Change, ChangeError, Conditions, Decision, Kind, Outcome, Verb, decide},
-    escalation::Grant,
     ids::Name,
     policy::NO_PERMISSIONS_POLICY,
 };
 use umbel_services::{
-    access::{Grantor, Principal},
-    catalog::{PreparedChange, dependents, queries},
+    access::Principal,
+    catalog::{PreparedChange, dependents, queries, writes},
     certificates::{Refused, policies},
     devices::{check_group_change, registry_events::change_catalog},
 };
@@ -178,21 +177,15 @@ pub(super) struct ChangeRequest {
 
 impl ChangeRequest {
     pub(super) async fn execute(self, context: &Context) -> Result<Response, Problem> {
-        let catalog = &context.services.catalog;
-        if let Some(permissions) = &self.permissions {
-            Grantor::new(&context.services, permissions).check(Grant::Change(&self.change))?;
-        }
-        let scope = self
+        let permissions = self
             .permissions
-            .as_ref()
-            .map_or(AccessScope::Everything, |permissions| {
-                permissions.scope(Area::Alerts, access::Verb::Read)
-            });
+            .unwrap_or_else(|| Arc::new(Permissions::all()));
+        let scope = permissions.scope(Area::Alerts, access::Verb::Read);
 
         let kind = self.change.kind;
         let name = self.change.name.clone();
         let conditions = self.change.conditions.clone();
-        let prepared = catalog.prepare(self.change).await;
+        let prepared = writes::prepare(&context.services, &permissions, self.change).await;
         let prepared = prepared.map_err(|error| problem(error, &conditions))?;
         let PreparedChange { change, secret } = prepared;
 

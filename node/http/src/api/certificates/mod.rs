@@ -216,6 +216,7 @@ pub(super) async fn register(
     parsed.origin = requested.origin.unwrap_or_else(|| "api".to_owned());
     let grantor = Grantor::new(&context.services, &caller.permissions);
     if parsed.is_trusted_without_ca() {
+        // The service checks this too. Here, 403 takes precedence over invalid input.
         grantor.check_registration_without_ca()?;
         parsed.device = None;
     }
@@ -243,32 +244,10 @@ pub(super) async fn register(
     };
     let id = requested.id;
 
-    // To assign the certificate to another device than it names, the caller needs both in scope.
-    let with_named_device = Certificate {
-        device: named_device.or_else(|| requested.device.clone()),
-        ..requested.clone()
-    };
     let existing = certificates.get(id).await?;
-    let related = existing
-        .iter()
-        .cloned()
-        .chain([with_named_device])
-        .collect();
     let registration = certificates
-        .prepare_registration(&scope, requested.clone(), related)
+        .prepare_registration(&scope, grantor, requested, existing, named_device)
         .await?;
-
-    grantor.check_common_name(&requested.common_name)?;
-    // A certificate that names its device authenticates that device without a record.
-    let assigned_device = requested
-        .device
-        .as_ref()
-        .filter(|id| id.as_str() != requested.common_name);
-    if let Some(device) = assigned_device {
-        grantor
-            .check_assignment(existing.as_ref().unwrap_or(&requested), device)
-            .await?;
-    }
 
     let registered = registration.commit().await?;
     let change = Change::created(&audit_fields(&registered));

@@ -7,15 +7,10 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::Value;
-use umbel_core::{
-    access::{Area, Verb},
-    catalog::Kind,
-    ids::Name,
-    policy::check_inline_policy,
-};
+use umbel_core::ids::Name;
 use umbel_services::{
-    access::{Grantor, Principal, Scope},
-    certificates::policies::{self, PolicyUpdate},
+    access::{Principal, Scope},
+    certificates::policies::PolicyUpdate,
 };
 
 use super::{CertificatePath, find_in_scope, model::Certificate as Shown};
@@ -57,8 +52,7 @@ pub(crate) async fn attach(
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &caller.permissions).check_attachment(&certificate, &policy)?;
-    let update = certificate.attach_policy(&context.services, &policy, &caller.name);
+    let update = certificate.attach_policy(&context.services, &caller, &policy);
     Ok(policy_change_response(update.await?))
 }
 
@@ -84,28 +78,11 @@ pub(crate) async fn put_inline(
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
     JsonBody(document): JsonBody<Value>,
 ) -> Result<Response, Problem> {
-    let services = &context.services;
     let document = document.to_string();
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
 
-    let policy_scope = Scope(
-        caller
-            .permissions
-            .scope(Area::Catalog(Kind::Policy), Verb::Write),
-    );
-    let policy_scope =
-        policy_scope.require_fleet("an inline policy needs the permission to write policies")?;
-    Grantor::new(services, &caller.permissions).check_inline_attachment(
-        &certificate,
-        &policy,
-        &document,
-    )?;
-    check_inline_policy(&policy, &document)
-        .map_err(|error| Problem::invalid("#", "invalid", error.to_string()))?;
-
-    let update =
-        certificate.put_inline_policy(services, policy_scope, &policy, &document, &caller.name);
-    Ok(policy_change_response(update.await?))
+    let update = certificate.put_inline_policy(&context.services, &caller, &policy, &document);
+    Ok(policy_change_response(update.await??))
 }
 
 /// Detach a policy from a certificate.
@@ -129,15 +106,8 @@ pub(crate) async fn detach(
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &caller.permissions).check_detachment(&certificate, &policy)?;
-    let update = if policies::may_restore_default(&context.services, &certificate, &policy) {
-        certificate.detach_policy(&context.services, &policy).await
-    } else {
-        certificate
-            .detach_without_default(&context.services, &policy, &caller.name)
-            .await
-    };
-    Ok(policy_change_response(update?))
+    let update = certificate.detach_policy(&context.services, &caller, &policy);
+    Ok(policy_change_response(update.await?))
 }
 
 fn policy_change_response(update: PolicyUpdate) -> Response {

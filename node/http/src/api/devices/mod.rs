@@ -22,7 +22,6 @@ use axum::{
 use bytes::Bytes;
 use umbel_actors::{DeviceView, EditError};
 use umbel_core::{
-    access::{Area, Verb},
     device::{Attributes, ENROLLMENT_ATTRIBUTE},
     ids::DeviceId,
     json::escape_token,
@@ -30,7 +29,9 @@ use umbel_core::{
 };
 use umbel_services::{
     access::{Grantor, Principal},
-    devices::{contention_problem, ensure_listed, is_race},
+    devices::{
+        DeviceWrite, RetainedCleanup, ShadowCleanup, contention_problem, ensure_listed, is_race,
+    },
     history::ErasureAccess,
 };
 
@@ -183,8 +184,17 @@ pub(super) async fn put(
     for _ in 0..ATTEMPTS {
         let current = context.services.devices.get(&id).await?;
         conditions.check(current.as_ref().map(|device| device.record.revision))?;
-        let next = Attributes::default().patched(&body::bytes(&registration));
-        authorize(&context, &caller, &id, current.as_ref(), next.ok()).await?;
+        let next = Attributes::default()
+            .patched(&body::bytes(&registration))
+            .ok();
+        let write = DeviceWrite::authorize(
+            &context.services,
+            &caller,
+            &id,
+            current.as_ref(),
+            next.as_ref(),
+        )
+        .await?;
         let after = body::to_fields(&registration);
         let before = current
             .as_ref()
@@ -197,14 +207,9 @@ pub(super) async fn put(
         let change = Change::replaced(registered.map(registration_fields).as_ref(), &after);
 
         let (status, result) = match current {
-            None => (
-                StatusCode::CREATED,
-                context.services.devices.create(&id, body.clone()).await,
-            ),
+            None => (StatusCode::CREATED, write.create(body.clone()).await),
             Some(device) => {
-                let patch = replacement_patch(&device, &registration);
-                let revision = Some(device.record.revision);
-                let result = context.services.devices.patch(&id, patch, revision).await;
+                let result = write.patch(replacement_patch(&device, &registration)).await;
                 (
                     StatusCode::OK,
                     ensure_listed(&context.services, &id, result).await,
@@ -259,24 +264,12 @@ pub(super) async fn patch(
     validate_fields(&patch)?;
 
     for _ in 0..ATTEMPTS {
-        let (mut revision, before) = check_preconditions(&context, &id, &conditions).await?;
+        let (revision, before) = check_preconditions(&context, &id, &conditions).await?;
         validate_patch(&context.services, &before, &patch)?;
-        if !caller.permissions.manages_all_devices()
-            && let Some(device) = context.services.devices.get(&id).await?
-        {
-            let record = &device.record;
-            let next = record.attributes.patched(&body);
-            authorize(&context, &caller, &id, Some(&device), next.ok()).await?;
-            // Write only the revision that was authorized.
-            revision = revision.or(Some(record.revision));
-        }
+        let write =
+            DeviceWrite::authorize_patch(&context.services, &caller, &id, &body, revision).await?;
 
-        match context
-            .services
-            .devices
-            .patch(&id, body.clone(), revision)
-            .await
-        {
+        match write.patch(body.clone()).await {
             Ok(device) => {
                 let change = Change::patched(Some(&before), &patch);
                 return Ok(
@@ -321,27 +314,18 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let query: DeleteDeviceParams = parameters.parse()?;
-    let with_shadows = query.shadows;
-    let with_retained = query.retained;
 
     let grantor = Grantor::new(&context.services, &caller.permissions);
-    if with_shadows
-        && !grantor
-            .has_permission(&id, Area::Shadows, Verb::Delete)
-            .await?
-    {
-        let detail = "`shadows=true` needs permission to delete this device's shadows";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
-    if with_retained
-        && !grantor
-            .has_permission(&id, Area::Clients, Verb::Write)
-            .await?
-    {
-        let detail =
-            "`retained=true` needs permission to publish for this device (write `clients`)";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
+    let shadows = if query.shadows {
+        Some(ShadowCleanup::authorize(grantor, &id).await?)
+    } else {
+        None
+    };
+    let retained = if query.retained {
+        Some(RetainedCleanup::authorize(grantor, &id).await?)
+    } else {
+        None
+    };
     let erasure = query
         .history
         .then(|| erasure::authorize(&auth))
@@ -350,7 +334,7 @@ pub(super) async fn delete(
         context.services.history.erasures.ensure_available().await?;
     }
 
-    let with_leftovers = with_shadows || with_retained || query.history;
+    let with_leftovers = query.shadows || query.retained || query.history;
     let conditions = Preconditions::read(&headers)?;
     for _ in 0..ATTEMPTS {
         let (revision, before) = match check_preconditions(&context, &id, &conditions).await {
@@ -361,13 +345,13 @@ pub(super) async fn delete(
 
         match context.services.devices.delete(&id, revision).await {
             Ok(()) => {
-                let cleanup = delete_leftovers(&context, &id, &query, erasure).await;
+                let cleanup = delete_leftovers(&context, &id, shadows, retained, erasure).await;
                 let response = cleanup.map(|_count| StatusCode::NO_CONTENT).into_response();
                 return Ok((Extension(Change::deleted(&before)), response).into_response());
             },
             Err(EditError::NotFound) if with_leftovers => {
-                let count = delete_leftovers(&context, &id, &query, erasure).await?;
-                return if count > 0 || with_retained || query.history {
+                let count = delete_leftovers(&context, &id, shadows, retained, erasure).await?;
+                return if count > 0 || query.retained || query.history {
                     Ok(StatusCode::NO_CONTENT.into_response())
                 } else {
                     Err(device_not_found(&id))
@@ -385,25 +369,17 @@ pub(super) async fn delete(
 async fn delete_leftovers(
     context: &Context,
     id: &DeviceId,
-    query: &DeleteDeviceParams,
+    shadows: Option<ShadowCleanup<'_>>,
+    retained: Option<RetainedCleanup<'_>>,
     erasure: Option<ErasureAccess>,
 ) -> Result<usize, Problem> {
-    if query.retained {
-        let cleared = context
-            .services
-            .broker
-            .retained_clear(&id.clone().into())
-            .await;
-        cleared.map_err(|_error| {
-            let detail = "the device is deleted, but some of its retained messages may remain: repeat the request when every shard has a leader and every node runs release 0.3 or later";
-            Problem::new(Kind::OutcomeUnknown).with_detail(detail)
-        })?;
+    if let Some(cleanup) = retained {
+        cleanup.execute(&context.services).await?;
     }
 
-    let count = if query.shadows {
-        shadows::delete_all(context, id).await?
-    } else {
-        0
+    let count = match shadows {
+        Some(cleanup) => shadows::delete_all(context, cleanup).await?,
+        None => 0,
     };
 
     // The deletions above add entries to the history.
@@ -415,19 +391,6 @@ async fn delete_leftovers(
         })?;
     }
     Ok(count)
-}
-
-/// Checks that the caller may give a device these attributes. They are `None` if invalid, which the registry reports.
-async fn authorize(
-    context: &Context,
-    caller: &Principal,
-    id: &DeviceId,
-    current: Option<&DeviceView>,
-    next: Option<Attributes>,
-) -> Result<(), Problem> {
-    let Some(next) = next else { return Ok(()) };
-    let grantor = Grantor::new(&context.services, &caller.permissions);
-    Ok(grantor.check_record(id, current, &next).await?)
 }
 
 /// Validates each field separately to locate an error, because the registry validates a patch as a

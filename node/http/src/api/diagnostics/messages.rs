@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 use umbel_actors::Refused;
 use umbel_core::{
-    access::Verb,
     json::Json as Value,
     message::{Message, Qos},
     policy::client_may_publish,
@@ -35,7 +34,7 @@ use umbel_services::{
     Services,
     access::{
         AuthMethod, Principal, Scope,
-        topics::{self, authorize_topics},
+        topics::{self, WatchAccess},
     },
     time::Moment,
 };
@@ -230,15 +229,9 @@ pub(super) async fn watch(
         ));
     }
 
-    authorize_topics(&context.services, &principal, &text, Verb::Read).await?;
+    let access = WatchAccess::authorize(&context.services, &principal, &text).await?;
     let permit = context.stream_slot(&principal)?;
-    let watch = context.services.broker.watch(&text, &principal.name).await;
-    let watch = watch.map_err(|reason| {
-        Problem::new(Kind::Overloaded).with_detail(format!(
-            "the broker refused to subscribe: {}",
-            reason.label()
-        ))
-    })?;
+    let watch = access.subscribe(&context.services).await?;
 
     let throttled = ThrottledWatch {
         watch,
@@ -273,7 +266,7 @@ async fn wait_until_unauthorized(context: Context, mut principal: Principal, fil
         return std::future::pending().await;
     }
 
-    while authorize_topics(&context.services, &principal, &filter, Verb::Read)
+    while WatchAccess::authorize(&context.services, &principal, &filter)
         .await
         .is_ok()
     {

@@ -6,16 +6,21 @@ use std::{collections::BTreeMap, time::Duration};
 use axum::{Extension, Json, extract::State};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    access::Verb,
     ids::{ClientId, NodeId},
     json::Json as Value,
     time::{Timestamp, parse_span},
 };
 use umbel_mqtt::broker::diagnostics::{
-    self as broker, DiagnosticsRequest, DiagnosticsResponse, TRACES_MAX, TraceSettings,
+    self as broker, DiagnosticsResponse, TRACES_MAX, TraceSettings,
 };
-use umbel_services::access::topics::authorize_topics;
-use umbel_services::{access::Principal, clients::Diagnosis, time::Moment};
+use umbel_services::{
+    access::Principal,
+    clients::{
+        Diagnosis,
+        traces::{self, latest_settings},
+    },
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use super::{
@@ -139,9 +144,6 @@ pub(super) async fn start(
         })?;
 
     let client = ClientId::from(id);
-    if body.payloads {
-        authorize_payloads(&context, &principal, &client).await?;
-    }
 
     let now = context.services.clock.shared();
     let settings = TraceSettings {
@@ -149,21 +151,13 @@ pub(super) async fn start(
         ends_at: now + duration,
         has_payloads: body.payloads,
     };
-    let diagnosis = context
-        .services
-        .clients
-        .diagnose(DiagnosticsRequest::StartTrace(client.clone(), settings))
-        .await?;
+    let diagnosis = traces::start(&context.services, &principal, &client, settings).await?;
     if diagnosis
         .responses
         .values()
         .any(|response| *response == DiagnosticsResponse::Full)
     {
-        context
-            .services
-            .clients
-            .diagnose(DiagnosticsRequest::StopTrace(client))
-            .await?;
+        traces::stop(&context.services, client).await?;
         let detail =
             format!("{TRACES_MAX} traces are already running: stop one, or wait until one ends");
         return Err(Problem::new(Kind::Conflict).with_detail(detail));
@@ -196,24 +190,13 @@ pub(super) async fn read(
         .unwrap_or_default();
     let client = ClientId::from(id);
     let now = context.services.clock.shared();
-    let mut diagnosis = context
-        .services
-        .clients
-        .diagnose(DiagnosticsRequest::ReadTrace(client.clone(), after.clone()))
-        .await?;
+    let mut diagnosis = traces::read(&context.services, &principal, &client, &after).await?;
 
     if let Some(settings) = latest_settings(&diagnosis) {
-        if settings.has_payloads {
-            authorize_payloads(&context, &principal, &client).await?;
-        }
         let lacks_trace = |response: &DiagnosticsResponse| node_trace(response, settings).is_none();
         // Start the trace on nodes that have started or joined since.
         if now < settings.ends_at && diagnosis.responses.values().any(lacks_trace) {
-            let restart = context
-                .services
-                .clients
-                .diagnose(DiagnosticsRequest::StartTrace(client, settings))
-                .await?;
+            let restart = traces::start(&context.services, &principal, &client, settings).await?;
             let not_tracing = restart
                 .responses
                 .iter()
@@ -242,38 +225,12 @@ pub(super) async fn stop(
     State(context): State<Context>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<Json<Trace>, Problem> {
-    let diagnosis = context
-        .services
-        .clients
-        .diagnose(DiagnosticsRequest::StopTrace(id.into()))
-        .await?;
+    let diagnosis = traces::stop(&context.services, id.into()).await?;
     Ok(Json(Trace::from_diagnosis(
         diagnosis,
         &[],
         context.services.clock.shared(),
     )))
-}
-
-/// Requires access to shadows, because payloads reveal them.
-async fn authorize_payloads(
-    context: &Context,
-    principal: &Principal,
-    client: &ClientId,
-) -> Result<(), Problem> {
-    let topics = format!("$aws/things/{client}/#");
-    Ok(authorize_topics(&context.services, principal, &topics, Verb::Read).await?)
-}
-
-/// Returns the most recent trace. It counts as stopped if any node has stopped it.
-fn latest_settings(diagnosis: &Diagnosis) -> Option<TraceSettings> {
-    let all_settings = diagnosis
-        .responses
-        .values()
-        .filter_map(|response| match response {
-            DiagnosticsResponse::Trace(trace) => trace.as_ref().map(|trace| trace.settings),
-            DiagnosticsResponse::Full | DiagnosticsResponse::Backlogs(_) => None,
-        });
-    all_settings.max_by_key(|settings| (settings.started_at, std::cmp::Reverse(settings.ends_at)))
 }
 
 fn node_trace(

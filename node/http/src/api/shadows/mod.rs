@@ -21,7 +21,7 @@ use umbel_core::{
     json::{Json as Value, JsonObject},
     shadow::{Origin, Request, Verb},
 };
-use umbel_services::devices::CLASSIC;
+use umbel_services::devices::{CLASSIC, ShadowCleanup};
 
 use self::{
     model::{Shadow, ShadowSections, ShadowViolation, ShadowWritten, Shadows},
@@ -350,7 +350,11 @@ pub(super) async fn delete(
 }
 
 /// Deletes every shadow of a device and returns their number.
-pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize, Problem> {
+pub(super) async fn delete_all(
+    context: &Context,
+    cleanup: ShadowCleanup<'_>,
+) -> Result<usize, Problem> {
+    let id = cleanup.device();
     let mut names = vec![classic_shadow_path(id.clone()).name];
     let mut deleted = 0;
     let mut after = None;

@@ -168,6 +168,7 @@ async fn register(
             ..parsed
         }
     } else if path.as_str() == WITHOUT_CA && call.services.identity.accepts_registered() {
+        // The service checks this too. Here, 403 takes precedence over invalid input.
         call.grantor().check_registration_without_ca()?;
         Certificate {
             origin: Certificate::REGISTERED.to_owned(),
@@ -186,14 +187,10 @@ async fn register(
         None => Status::Inactive,
     };
     let id = parsed.id;
-    let certificate = Certificate {
-        status,
-        ..parsed.clone()
-    };
+    let certificate = Certificate { status, ..parsed };
     let registration = certificates
-        .prepare_registration(&scope, certificate, Vec::new())
+        .prepare_registration(&scope, call.grantor(), certificate, None, None)
         .await?;
-    call.grantor().check_common_name(&parsed.common_name)?;
 
     let name = id.to_string();
     let arn = call.arn("cert", &name);

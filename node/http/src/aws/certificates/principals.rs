@@ -67,14 +67,13 @@ async fn attach(
             );
             return Err(AwsError::invalid(message));
         }
-        call.grantor().check_many_devices(&certificate)?;
     }
-    call.grantor()
-        .check_assignment(&certificate, &thing)
-        .await?;
 
-    let devices = certificate.devices().cloned().chain([thing]).collect();
-    assign(&call, certificate, devices).await
+    let before = audit_fields(&certificate);
+    let update = certificate.attach_device(&call.services, &call.principal, thing);
+    let stored = update.await?.map_err(map_certificate_error)?;
+    let change = Change::replaced(Some(&before), &audit_fields(&stored));
+    Ok(change_response(change))
 }
 
 /// `DetachThingPrincipal`. Idempotent.
@@ -92,16 +91,12 @@ async fn detach(
         let message = "The certificate names this thing, so it cannot belong to another: make it INACTIVE instead";
         return Err(AwsError::invalid(message));
     }
-    if certificate.has_many_devices() {
-        call.grantor().check_many_devices(&certificate)?;
-    }
 
-    let devices = certificate
-        .devices()
-        .filter(|device| **device != thing)
-        .cloned()
-        .collect();
-    assign(&call, certificate, devices).await
+    let before = audit_fields(&certificate);
+    let update = certificate.detach_device(&call.services, &call.principal, &thing);
+    let stored = update.await.map_err(map_certificate_error)?;
+    let change = Change::replaced(Some(&before), &audit_fields(&stored));
+    Ok(change_response(change))
 }
 
 /// `ListThingPrincipals`.
@@ -280,20 +275,6 @@ async fn principal(
         return Err(AwsError::invalid(message));
     };
     find_certificate(call, scope, id).await
-}
-
-async fn assign(
-    call: &Call,
-    certificate: ScopedCertificate,
-    devices: Vec<DeviceId>,
-) -> Result<Response, AwsError> {
-    let before = audit_fields(&certificate);
-    let stored = certificate.assign(&call.services, devices).await;
-    let stored = stored.map_err(map_certificate_error)?;
-    Ok(change_response(Change::replaced(
-        Some(&before),
-        &audit_fields(&stored),
-    )))
 }
 
 fn change_response(change: Change) -> Response {

@@ -11,7 +11,6 @@ use serde_json::json;
 use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
-    catalog::Kind,
     certificates::{CertificateConflict, CertificateId, Filter},
     time::Timestamp,
 };
@@ -174,20 +173,15 @@ async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
             .then(|| change_response(&(record.clone(), record.into_record())))
             .ok_or(error);
     }
-    call.grantor().check_attachment(&record, &policy)?;
 
     let services = &call.services;
-    let actor = call.principal.name.as_ref();
-    if call
-        .authorize(Verb::Delete, Area::Catalog(Kind::Policy))
-        .is_ok()
-    {
-        let moved = record.move_policy_inline(services, &policy, actor).await;
-        if let Some(update) = moved.map_err(refused)? {
-            return Ok(change_response(&update));
-        }
+    let moved = record.move_policy_inline(services, &call.principal, &policy);
+    if let Some(update) = moved.await.map_err(refused)? {
+        return Ok(change_response(&update));
     }
-    let update = record.attach_policy(services, &policy, actor).await;
+    let update = record
+        .attach_policy(services, &call.principal, &policy)
+        .await;
     update
         .map(|update| change_response(&update))
         .map_err(refused)
@@ -199,9 +193,8 @@ async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
     }
     let record = certificate(call, Verb::Write, target).await?;
     let policy = name(policy)?;
-    call.grantor().check_detachment(&record, &policy)?;
     let update = record
-        .detach_without_default(&call.services, &policy, &call.principal.name)
+        .detach_without_default(&call.services, &call.principal, &policy)
         .await;
     update
         .map(|update| change_response(&update))

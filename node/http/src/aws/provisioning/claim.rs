@@ -3,13 +3,11 @@
 
 use axum::{Extension, response::Response};
 use serde_json::json;
-use umbel_core::{escalation::Grant, provisioning::TemplateSpec as Template};
 use umbel_services::access::Scope;
 
 use super::{find_template, map_signing_error, parse_template_name};
 use crate::aws::{
     call::Call,
-    catalog::TEMPLATES,
     error::AwsError,
     input::Segment,
     routes::{Route, routes},
@@ -35,16 +33,11 @@ async fn create(
 
     let name = parse_template_name(&name)?;
     find_template(&call, &name)?;
-    if let Some(template) = TEMPLATES
-        .find(&call, &name)
-        .and_then(|resource| Template::from_resource(&resource))
-    {
-        call.grantor().check(Grant::Claim(&template))?;
-    }
+    let access = call.grantor().authorize_claim(scope, &name)?;
 
     let issuer = &call.services.issuer;
     let claim = issuer
-        .issue_claim_certificate(scope, &name)
+        .issue_claim_certificate(access)
         .map_err(map_signing_error)?;
     Ok(json_response(json!({
         "certificateId": claim.id.to_string(),

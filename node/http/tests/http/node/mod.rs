@@ -21,10 +21,11 @@ use umbel_core::{
 };
 use umbel_http::server::Peer;
 use umbel_pki::CertificateAuthority;
-use umbel_services::{Services, health::Check};
+use umbel_services::{Services, devices::DeviceWrite, health::Check};
 use umbel_storage::memory::{MemoryLedger, MemoryLog};
 
 use self::cluster::ScriptedCluster;
+use crate::service_access::admin;
 
 /// The wall clock, which does not advance: 2026-11-20T17:14:33.042Z.
 pub const NOW: Timestamp = Timestamp::from_millis(1_795_194_873_042);
@@ -62,10 +63,11 @@ pub fn device(id: &str) -> DeviceId {
 
 impl TestNode {
     pub async fn add_device(&self, id: &str, attributes: &str) {
-        let (id, attributes) = (device(id), attributes.to_owned().into());
-        self.services
-            .devices
-            .create(&id, attributes)
+        let id = device(id);
+        let write = DeviceWrite::authorize(&self.services, &admin(), &id, None, None).await;
+        write
+            .expect("authorized")
+            .create(attributes.to_owned().into())
             .await
             .expect("created");
     }

@@ -24,7 +24,7 @@ use umbel_core::{
 use umbel_history::{Position, Query, Target, TimeRange};
 use umbel_services::{
     access::{AuthMethod, Permit, Principal, Scope},
-    history::{Gaps, HistoryReader, retain_in_scope, too_large},
+    history::{Gaps, HistoryReader, too_large},
 };
 
 use self::format::Format;
@@ -274,21 +274,15 @@ impl Export {
         while let Some(pending) = self.pending.pop() {
             let mut reader = HistoryReader::new(services.as_ref());
             reader.gaps = std::mem::take(&mut self.gaps);
-            let result = reader.try_query(self.query(&pending)).await;
+            let result =
+                Box::pin(reader.try_query_in_scope(&self.scope, self.query(&pending))).await;
             self.gaps = reader.gaps;
-            let Some(mut result) = result? else {
+            let Some(result) = result? else {
                 let halves = pending.split().ok_or_else(too_large)?;
                 self.pending.extend(halves.into_iter().rev());
                 continue;
             };
 
-            Box::pin(retain_in_scope(
-                &services,
-                &self.scope,
-                &pending.devices,
-                &mut result,
-            ))
-            .await?;
             let lines = self.format.lines(&result, &pending.devices);
             self.pending.extend(result.truncated_at.map(|cutoff| {
                 PendingQuery {
