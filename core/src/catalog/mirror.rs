@@ -76,7 +76,7 @@ pub fn fingerprint(kind: Kind, resource: &Resource) -> u64 {
 }
 
 /// Builds the change that replaces a site's resource with the cloud's.
-pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resource>) -> Change {
+pub fn change(kind: Kind, name: Name, spec: String, current: Option<&Resource>) -> Change {
     let sinks = current.filter(|_| kind == Kind::Stream);
     let sinks = sinks.and_then(|current| current.fields().remove("sinks"));
     let verb = match (sinks, crate::json::members(&spec)) {

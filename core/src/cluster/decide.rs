@@ -76,7 +76,7 @@ fn decide_with_counters(
             token,
             key,
             profile,
-        } => join::admit(map, (*token, *key), profile, now, counters)?,
+        } => join::admit(map, *token, *key, profile, now, counters)?,
         Command::AdmitNamed { name, key, profile } => {
             names::admit(map, name, *key, profile, now, counters)?
         },
@@ -144,7 +144,7 @@ fn decide_simple(
             replicas,
             learners,
             epoch,
-        } => shards::assign(map, *shard, (replicas, learners), *epoch),
+        } => shards::assign(map, *shard, replicas, learners, *epoch),
         Command::Prefer { shard, node } => shards::prefer(map, *shard, *node),
         Command::SetReplicas { count } => shards::set_replicas(map, *count),
         Command::Repair(plan) => repair::begin(map, plan, now),

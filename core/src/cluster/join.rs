@@ -127,16 +127,16 @@ pub(super) fn create_token(
     Ok(rows)
 }
 
-/// Admits one node per token. `proof` holds the hashes of the token's secret and of the node's
+/// Admits one node per token. `hash` and `key` are the hashes of the token's secret and of the node's
 /// public key.
 pub(super) fn admit(
     map: &ClusterMap,
-    proof: (TokenHash, [u8; 32]),
+    hash: TokenHash,
+    key: [u8; 32],
     profile: &Profile,
     now: Timestamp,
     counters: &mut Counters,
 ) -> Result<(Vec<Row>, Outcome), ClusterCommandError> {
-    let (hash, key) = proof;
     let token = map.tokens.get(&hash).ok_or(ClusterCommandError::Token)?;
     if token.expires_at <= now {
         return Err(ClusterCommandError::Token);

@@ -17,14 +17,14 @@ use crate::ids::{NodeId, ShardId};
 /// them until it is reassigned.
 const REPLICAS_MAX: usize = 5;
 
-/// Updates an assignment if it is still at `epoch`. `lists` holds the replicas and the learners.
+/// Updates an assignment if it is still at `epoch`.
 pub(super) fn assign(
     map: &ClusterMap,
     shard: ShardId,
-    lists: (&[NodeId], &[NodeId]),
+    replicas: &[NodeId],
+    learners: &[NodeId],
     epoch: u64,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    let (replicas, learners) = lists;
     let row = row(map, shard)?;
     if row.epoch != epoch {
         return Err(ClusterCommandError::Stale {
@@ -55,7 +55,8 @@ pub(super) fn assign(
     Ok(updated_rows(
         shard,
         row,
-        (replicas.to_vec(), learners.to_vec()),
+        replicas.to_vec(),
+        learners.to_vec(),
         pinned,
     ))
 }
@@ -91,12 +92,7 @@ pub(super) fn prefer(
     }
 
     let learners = row.learners.clone();
-    Ok(updated_rows(
-        shard,
-        row,
-        (replicas, learners),
-        node.is_some(),
-    ))
+    Ok(updated_rows(shard, row, replicas, learners, node.is_some()))
 }
 
 fn row(map: &ClusterMap, shard: ShardId) -> Result<&Assignment, ClusterCommandError> {
@@ -108,10 +104,10 @@ fn row(map: &ClusterMap, shard: ShardId) -> Result<&Assignment, ClusterCommandEr
 fn updated_rows(
     shard: ShardId,
     row: &Assignment,
-    lists: (Vec<NodeId>, Vec<NodeId>),
+    replicas: Vec<NodeId>,
+    learners: Vec<NodeId>,
     pinned: bool,
 ) -> Vec<Row> {
-    let (replicas, learners) = lists;
     let is_unchanged = row.replicas == replicas && row.learners == learners && row.pinned == pinned;
     if is_unchanged {
         return Vec::new();

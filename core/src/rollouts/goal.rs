@@ -164,7 +164,7 @@ impl Batch<'_> {
         if is_replaced
             || !self.is_in_effect(action, device, &record)?
                 && !self.is_in_effect(&undo, device, &record)?
-                && !self.narrow_rollback(execution, (action, &undo))?
+                && !self.narrow_rollback(execution, action, &undo)?
         {
             execution.baseline = None;
             self.end_with(
@@ -184,9 +184,10 @@ impl Batch<'_> {
     fn narrow_rollback(
         &self,
         execution: &mut Execution,
-        actions: (&Action, &Action),
+        action: &Action,
+        undo: &Action,
     ) -> ReadResult<bool> {
-        let (Action::Shadow(kind, patch), Action::Shadow(_, undo_patch)) = actions else {
+        let (Action::Shadow(kind, patch), Action::Shadow(_, undo_patch)) = (action, undo) else {
             return Ok(false);
         };
 

@@ -449,7 +449,7 @@ fn check_connectivity(shared: &Shared, time_limit: Duration) -> Result<()> {
 
     let server = broker.to_string();
     let timeout = shared.settings.timeout;
-    let (topic, body) = shadow::request(shared, (Some(&shared.settings.shadow), "get"), json!({}))?;
+    let (topic, body) = shadow::request(shared, Some(&shared.settings.shadow), "get", json!({}))?;
 
     let result = call_with_timeout(time_limit, move || {
         let response = connection.request(&topic, &body);

@@ -98,7 +98,7 @@ impl Delivery<'_> {
         let count = if sends_singly { 1 } else { count };
 
         let now = shared.access.clock.now();
-        let mut entries = shared.queue.peek_lane(self.lane, (count, bytes), now)?;
+        let mut entries = shared.queue.peek_lane(self.lane, count, bytes, now)?;
         if entries.is_empty() {
             self.flushes = shared.state.with(|state| state.flushes);
             return Ok(false);

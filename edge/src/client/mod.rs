@@ -145,7 +145,7 @@ impl Client {
     /// Deletes a shadow, if it exists.
     pub fn delete_shadow(&self, name: Option<&str>) -> Result<()> {
         let connection = self.shared.link()?;
-        let result = shadow::send_request(&self.shared, &connection, (name, "delete"), json!({}));
+        let result = shadow::send_request(&self.shared, &connection, name, "delete", json!({}));
         shadow::none_if_not_found(result).map(drop)
     }
 

@@ -80,7 +80,7 @@ pub(super) fn get(
     connection: &MqttConnection,
     name: Option<&str>,
 ) -> Result<Option<Value>> {
-    none_if_not_found(send_request(shared, connection, (name, "get"), json!({})))
+    none_if_not_found(send_request(shared, connection, name, "get", json!({})))
 }
 
 pub(super) fn update(
@@ -90,23 +90,25 @@ pub(super) fn update(
     state: Value,
 ) -> Result<Value> {
     let body = Object::from_iter([("state".to_owned(), state)]);
-    send_request(shared, connection, (name, "update"), body.into())
+    send_request(shared, connection, name, "update", body.into())
 }
 
 pub(super) fn send_request(
     shared: &Shared,
     connection: &MqttConnection,
-    operation: (Option<&str>, &str),
+    name: Option<&str>,
+    verb: &str,
     body: Value,
 ) -> Result<Value> {
-    let (topic, body) = request(shared, operation, body)?;
+    let (topic, body) = request(shared, name, verb, body)?;
     connection.request(&topic, &body)
 }
 
 /// Builds the topic and body of a request from the shadow name and the operation.
 pub(super) fn request(
     shared: &Shared,
-    (name, verb): (Option<&str>, &str),
+    name: Option<&str>,
+    verb: &str,
     body: Value,
 ) -> Result<(String, Value)> {
     if let Some(name) = name {

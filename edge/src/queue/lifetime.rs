@@ -25,7 +25,7 @@ pub(super) struct Lifetime {
 
 impl Lifetime {
     /// Counts the time up to now. The rows `first` to `last` are queued, and expire after `max_age`.
-    pub(super) fn advance(&mut self, now: Moment, (first, last): (i64, i64), max_age: i64) {
+    pub(super) fn advance(&mut self, now: Moment, first: i64, last: i64, max_age: i64) {
         let step = max_age / STEPS;
         if self.boot == now.boot && now.uptime - self.uptime < step.clamp(1000, COUNT_INTERVAL) {
             return;

@@ -156,7 +156,7 @@ impl Queue {
     /// Returns the oldest items without removing them: at most `count` items and `bytes` bytes. The first item can exceed
     /// `bytes`.
     pub fn peek(&self, count: usize, bytes: usize) -> Result<Vec<Entry>> {
-        self.peek_at(None, (count, bytes), Moment::now(clock::system()))
+        self.peek_at(None, count, bytes, Moment::now(clock::system()))
     }
 
     /// Removes delivered items. Ignores items that were already removed.
@@ -206,7 +206,7 @@ impl Queue {
     pub fn dead_letters(&self) -> Result<Vec<DeadLetter>> {
         let now = Moment::now(clock::system());
         let rows =
-            self.transact(|db, _| Ok(lane(db, Some(DEAD_LETTER_LANE), (usize::MAX, usize::MAX))?))?;
+            self.transact(|db, _| Ok(lane(db, Some(DEAD_LETTER_LANE), usize::MAX, usize::MAX)?))?;
         let letters = rows.into_iter().map(|mut row| DeadLetter {
             reason: row.reason.take().unwrap_or_default(),
             entry: row.into_entry(now),
@@ -276,10 +276,11 @@ impl Queue {
     pub(crate) fn peek_lane(
         &self,
         lane: Lane,
-        limits: (usize, usize),
+        count: usize,
+        bytes: usize,
         now: i64,
     ) -> Result<Vec<Entry>> {
-        self.peek_at(Some(lane), limits, Moment::now(now))
+        self.peek_at(Some(lane), count, bytes, Moment::now(now))
     }
 
     fn push_at(&self, items: &[Item], now: Moment) -> Result<Vec<String>> {
@@ -335,13 +336,14 @@ impl Queue {
     fn peek_at(
         &self,
         only_lane: Option<Lane>,
-        limits: (usize, usize),
+        count: usize,
+        bytes: usize,
         now: Moment,
     ) -> Result<Vec<Entry>> {
         // If the disk is too full to drop expired items, send them instead.
         drop(self.expire(now));
         let rows = self.transact_with_reserve(|db, ledger| {
-            let rows = lane(db, only_lane.map(|lane| lane as u8), limits)?;
+            let rows = lane(db, only_lane.map(|lane| lane as u8), count, bytes)?;
             if rows.is_empty() && ledger.items > 0 {
                 // A damaged index can hide rows without any error.
                 Row::first(db, &format!("WHERE lane < {DEAD_LETTER_LANE}"))?
@@ -424,7 +426,8 @@ impl Queue {
 fn lane(
     db: &Connection,
     lane: Option<u8>,
-    (count, bytes): (usize, usize),
+    count: usize,
+    bytes: usize,
 ) -> rusqlite::Result<Vec<Row>> {
     let clause = lane.map(|lane| format!("WHERE lane = {lane} ORDER BY position"));
     let clause = clause.as_deref().unwrap_or(OLDEST);

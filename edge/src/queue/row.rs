@@ -117,9 +117,12 @@ impl Ledger {
     /// Advances the age of the rows, starting from `first`.
     pub(super) fn count_time(&mut self, first: &Row, now: Moment) {
         if let Some(max_age) = self.limits.max_age {
-            let positions = (first.position, self.last_position);
-            self.lifetime
-                .advance(now, positions, clock::millis(max_age));
+            self.lifetime.advance(
+                now,
+                first.position,
+                self.last_position,
+                clock::millis(max_age),
+            );
         }
     }
 

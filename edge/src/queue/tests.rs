@@ -13,7 +13,7 @@ use crate::{
     files::with_suffix,
 };
 
-const ALL: (usize, usize) = (usize::MAX, usize::MAX);
+const ALL: usize = usize::MAX;
 const NOON: i64 = EARLIEST_VALID_TIME + 700 * DAY;
 
 fn queue() -> (TempDir, PathBuf, Queue) {
@@ -29,7 +29,7 @@ fn events(numbers: std::ops::Range<u32>) -> Vec<Item> {
 }
 
 fn numbers(queue: &Queue) -> Vec<u32> {
-    let entries = queue.peek(ALL.0, ALL.1).unwrap();
+    let entries = queue.peek(ALL, ALL).unwrap();
     entries.iter().map(|one| one.id.parse().unwrap()).collect()
 }
 
@@ -43,7 +43,7 @@ fn items_keep_their_order_across_handles_and_restarts() {
     let other = Queue::open(&path).unwrap();
     one.push_all(&events(0..3)).unwrap();
     other.push_all(&events(3..6)).unwrap();
-    let front = one.peek(2, ALL.1).unwrap();
+    let front = one.peek(2, ALL).unwrap();
     one.remove(&front).unwrap();
     other.remove(&front).unwrap();
     assert_eq!(one.peek(10, 1).unwrap().len(), 1);
@@ -87,7 +87,7 @@ fn old_items_expire_but_clock_jumps_expire_nothing() {
     let waiting = |pushed, seen| {
         let (_folder, _, queue) = queue();
         queue.push_at(&events(0..2), pushed).unwrap();
-        let left = queue.peek_at(None, ALL, seen).unwrap().len() as u64;
+        let left = queue.peek_at(None, ALL, ALL, seen).unwrap().len() as u64;
         let dropped = queue.transact(|_, ledger| Ok(ledger.dropped_old)).unwrap();
         assert_eq!(left + dropped, 2);
         left
@@ -113,8 +113,8 @@ fn item_age_accumulates_uptime_across_reboots() {
         let boot = i64::from(day) + 1;
         let today = events(day..day + 1);
         queue.push_at(&today, at(NOON, boot, 0)).unwrap();
-        queue.peek_at(None, ALL, at(NOON, boot, 0)).unwrap();
-        queue.peek_at(None, ALL, at(NOON, boot, DAY)).unwrap();
+        queue.peek_at(None, ALL, ALL, at(NOON, boot, 0)).unwrap();
+        queue.peek_at(None, ALL, ALL, at(NOON, boot, DAY)).unwrap();
     }
     assert_eq!(numbers(&queue), (9..20).collect::<Vec<u32>>());
 }
@@ -168,7 +168,7 @@ fn items_queued_before_the_clock_was_set_get_a_corrected_timestamp_or_none() {
     ];
     queue.push_at(&items, at(9000, 1, 9000)).unwrap();
     let sent = |now| -> Vec<Value> {
-        let entries = queue.peek_at(None, ALL, now).unwrap();
+        let entries = queue.peek_at(None, ALL, ALL, now).unwrap();
         let payloads = entries
             .iter()
             .map(|one| serde_json::from_slice(&one.payload));
@@ -184,7 +184,7 @@ fn items_queued_before_the_clock_was_set_get_a_corrected_timestamp_or_none() {
 fn dead_letters_do_not_block_the_queue_and_can_be_retried() {
     let (_folder, _, queue) = queue();
     queue.push_all(&events(0..3)).unwrap();
-    let first = queue.peek(1, ALL.1).unwrap().remove(0);
+    let first = queue.peek(1, ALL).unwrap().remove(0);
     queue.reject(&first, "no\nway").unwrap();
     assert_eq!(numbers(&queue), [1, 2]);
     assert_eq!(queue.dead_letters().unwrap()[0].reason, "no way");
@@ -196,7 +196,7 @@ fn dead_letters_do_not_block_the_queue_and_can_be_retried() {
         ..Limits::default()
     };
     queue.set_limits(&limits).unwrap();
-    for entry in queue.peek(3, ALL.1).unwrap() {
+    for entry in queue.peek(3, ALL).unwrap() {
         queue.reject(&entry, "no").unwrap();
     }
     assert_eq!(queue.clear_dead_letters().unwrap(), 2);

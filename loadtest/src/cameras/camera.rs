@@ -97,7 +97,7 @@ impl Fleet {
             .nth(number)
             .context("no server")?;
         let url = format!("https://{server}/hivecam/{}", id(number));
-        self.https.request(("GET", &url), &[], b"").await
+        self.https.request("GET", &url, &[], b"").await
     }
 }
 
@@ -166,7 +166,7 @@ impl Camera {
             "{}/hivecam/cert/{id}",
             text(&configuration, "/certificateServerUrl")?
         );
-        let credentials = fleet.https.request(("GET", &url), &[], b"").await?;
+        let credentials = fleet.https.request("GET", &url, &[], b"").await?;
         let target = https::broker(&configuration, &credentials).await?;
 
         let will_payload = json!({ "status": "disconnected", "timestamp": now() }).to_string();
@@ -321,10 +321,10 @@ impl Camera {
         let https = &self.fleet.https;
         let headers = [("Content-Type", "application/json")];
         let response = https
-            .request(("POST", &url), &headers, request.to_string().as_bytes())
+            .request("POST", &url, &headers, request.to_string().as_bytes())
             .await?;
         https
-            .request(("PUT", text(&response, "/url")?), &metadata, file)
+            .request("PUT", text(&response, "/url")?, &metadata, file)
             .await
             .map(drop)
     }

@@ -38,7 +38,8 @@ impl Https {
     /// Sends a request and parses the JSON response. Any status other than 200 is an error.
     pub(super) async fn request(
         &self,
-        (method, url): (&str, &str),
+        method: &str,
+        url: &str,
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> Result<Value> {

@@ -132,9 +132,14 @@ impl RequestBuilder<'_> {
             .map_err(|error| format!("cannot build the request: {error}"))?;
 
         let (mut parts, body) = request.into_parts();
-        let scope = (target.region.as_str(), target.service.as_str());
-        key.sign(&mut parts, &body, scope, self.now)
-            .map_err(|error| format!("cannot sign the request: {error}"))?;
+        key.sign(
+            &mut parts,
+            &body,
+            target.region.as_str(),
+            target.service.as_str(),
+            self.now,
+        )
+        .map_err(|error| format!("cannot sign the request: {error}"))?;
         Ok(Request::from_parts(parts, Full::new(body)))
     }
 }

@@ -211,7 +211,7 @@ impl Platform {
             .uri(format!("https://localhost{path}"))
             .header("x-amzn-principal", arn(client));
         let (mut request, ()) = request.body(()).unwrap().into_parts();
-        key.sign(&mut request, body.as_bytes(), ("eu-west-1", "iot"), now())
+        key.sign(&mut request, body.as_bytes(), "eu-west-1", "iot", now())
             .unwrap();
         request.headers.remove("host");
         let headers: Vec<_> = request

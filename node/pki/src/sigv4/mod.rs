@@ -179,7 +179,8 @@ impl AccessKey {
         &self,
         request: &mut Parts,
         body: &[u8],
-        (region, service): (&str, &str),
+        region: &str,
+        service: &str,
         now: Timestamp,
     ) -> Result<(), header::InvalidHeaderValue> {
         let date: String = now

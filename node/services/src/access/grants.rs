@@ -83,7 +83,8 @@ impl<'a> Grantor<'a> {
     /// Checks a certificate with these policies for a device that will have the attributes `next`.
     pub(crate) fn check_certificate(
         self,
-        (id, current): (&DeviceId, Option<&DeviceView>),
+        id: &DeviceId,
+        current: Option<&DeviceView>,
         next: &Attributes,
         policies: &[Name],
     ) -> Result<(), EscalationError> {
@@ -111,7 +112,8 @@ impl<'a> Grantor<'a> {
         self.check_inline_policies(certificate, id)?;
         let policies = certificate.catalog_policies();
         Ok(self.check_certificate(
-            (id, current.as_ref()),
+            id,
+            current.as_ref(),
             &attributes.unwrap_or_default(),
             &policies,
         )?)

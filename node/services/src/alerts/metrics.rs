@@ -90,7 +90,8 @@ impl Series {
             set(
                 rule,
                 group,
-                count.map_or((0, 0), |counts| (counts.population, counts.affected)),
+                count.map_or(0, |counts| counts.population),
+                count.map_or(0, |counts| counts.affected),
             );
         }
     }
@@ -99,13 +100,13 @@ impl Series {
     pub(super) fn clear(&self, is_evaluated: impl Fn(&Name) -> bool) {
         for (rule, groups) in self.0.iter().filter(|(rule, _)| !is_evaluated(rule)) {
             for group in groups {
-                set(rule, group, (0, 0));
+                set(rule, group, 0, 0);
             }
         }
     }
 }
 
-fn set(rule: &Name, group: &str, (devices, affected): (u64, u64)) {
+fn set(rule: &Name, group: &str, devices: u64, affected: u64) {
     let labels = [("rule", rule.to_string()), ("group", escape_label(group))];
     gauge!(DEVICES, &labels).set(saturating_u32(devices));
     gauge!(AFFECTED, &labels).set(saturating_u32(affected));

@@ -196,7 +196,7 @@ impl<'a> RowImporter<'a> {
             CertificateMode::All => true,
         };
         if needs_certificate {
-            grantor.check_certificate((&row.device, current), &next, &[])?;
+            grantor.check_certificate(&row.device, current, &next, &[])?;
             self.services
                 .issuer
                 .signers
@@ -432,7 +432,8 @@ async fn may_issue(
         return Ok(false);
     };
     let grant = Grantor::new(services, permissions).check_certificate(
-        (&id, Some(&device)),
+        &id,
+        Some(&device),
         &device.record.attributes,
         &[],
     );

@@ -76,8 +76,8 @@ impl LocalMedia {
 
         let expiry = Task::new("event_expiry")
             .every(CLEANUP_INTERVAL)
-            .spawn((media.clone(), retention), |(media, retention)| {
-                Box::pin(media.expire(*retention))
+            .spawn((media.clone(), retention), |(media, (events, files))| {
+                Box::pin(media.expire(*events, *files))
             });
         let cleanup = Task::new("media_cleanup")
             .every(CLEANUP_INTERVAL)
@@ -87,7 +87,7 @@ impl LocalMedia {
         Ok((media, [expiry, cleanup]))
     }
 
-    async fn expire(&self, (event_retention, file_retention): (Duration, Duration)) -> TaskResult {
+    async fn expire(&self, event_retention: Duration, file_retention: Duration) -> TaskResult {
         let has_more = self
             .router
             .local()

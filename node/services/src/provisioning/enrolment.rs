@@ -116,22 +116,31 @@ pub async fn enrol(
 
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
-        let subject = (&device, current.as_ref());
-        let prior = find_prior_enrolment(issuer, credential, subject, &source).await?;
+        let current = current.as_ref();
+        let prior = find_prior_enrolment(issuer, credential, &device, current, &source).await?;
         let (patch, next) = plan_enrolment(
             services.as_ref(),
             credential,
-            subject,
+            &device,
+            current,
             &attributes,
             prior.is_repeat,
         )?;
 
         if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
-            Box::pin(check_unprovisioned(services, subject)).await?;
+            Box::pin(check_unprovisioned(services, &device, current)).await?;
         }
         let policies = source.catalog_policies();
-        authorize(services.as_ref(), credential, subject, &next, &policies).await?;
-        check_not_imported(services, credential, subject, prior.is_repeat).await?;
+        authorize(
+            services.as_ref(),
+            credential,
+            &device,
+            current,
+            &next,
+            &policies,
+        )
+        .await?;
+        check_not_imported(services, credential, &device, current, prior.is_repeat).await?;
         keep_placeholder_effective(services, &prior, method).await?;
 
         let signed = match &source {
@@ -154,7 +163,7 @@ pub async fn enrol(
             CertificateSource::Pending(pending) => Either::Right(pending),
         };
 
-        match write(services.as_ref(), &device, current.as_ref(), patch).await {
+        match write(services.as_ref(), &device, current, patch).await {
             Ok(_) => {
                 let certificate = match signed {
                     Either::Left(signed) => signed,
@@ -205,7 +214,8 @@ fn permitted_validity(
 async fn check_not_imported(
     services: &Services,
     credential: &EnrolmentCredential,
-    (device, current): (&DeviceId, Option<&DeviceView>),
+    device: &DeviceId,
+    current: Option<&DeviceView>,
     is_repeat: bool,
 ) -> Result<(), ServiceError> {
     let is_protected = current.is_some_and(|current| {
@@ -232,7 +242,8 @@ async fn check_not_imported(
 pub fn plan_enrolment(
     services: &Services,
     credential: &EnrolmentCredential,
-    (device, current): (&DeviceId, Option<&DeviceView>),
+    device: &DeviceId,
+    current: Option<&DeviceView>,
     attributes: &EnrollmentAttributes,
     is_repeat: bool,
 ) -> Result<(Bytes, Attributes), ServiceError> {
@@ -260,7 +271,8 @@ pub fn plan_enrolment(
 /// device does not show this before its first connect.
 pub async fn check_unprovisioned(
     services: &Services,
-    (device, current): (&DeviceId, Option<&DeviceView>),
+    device: &DeviceId,
+    current: Option<&DeviceView>,
 ) -> Result<(), ServiceError> {
     // With this attribute, `plan_enrolment` decides alone.
     let is_decided = current.is_none_or(|view| {
@@ -290,7 +302,8 @@ pub async fn check_unprovisioned(
 pub async fn authorize(
     services: &Services,
     credential: &EnrolmentCredential,
-    (device, current): (&DeviceId, Option<&DeviceView>),
+    device: &DeviceId,
+    current: Option<&DeviceView>,
     next: &Attributes,
     policies: &[Name],
 ) -> Result<(), ServiceError> {
@@ -298,7 +311,7 @@ pub async fn authorize(
         EnrolmentCredential::User(permissions) => {
             let grantor = Grantor::new(services, permissions);
             grantor.check_record(device, current, next).await?;
-            Ok(grantor.check_certificate((device, current), next, policies)?)
+            Ok(grantor.check_certificate(device, current, next, policies)?)
         },
         // The author of the template has granted its groups and policies.
         EnrolmentCredential::Bootstrap(_) => {
@@ -425,9 +438,9 @@ pub(super) async fn check_assignment(
 ) -> Result<(), ServiceError> {
     let credential = EnrolmentCredential::User(Arc::clone(permissions));
     let current = services.devices.get(device).await?;
-    let subject = (device, current.as_ref());
-    let (_, next) = plan_enrolment(services, &credential, subject, attributes, false)?;
-    authorize(services, &credential, subject, &next, policies).await
+    let current = current.as_ref();
+    let (_, next) = plan_enrolment(services, &credential, device, current, attributes, false)?;
+    authorize(services, &credential, device, current, &next, policies).await
 }
 
 /// Provisions `device` with a pending certificate. The client authenticated as the device

@@ -46,7 +46,8 @@ pub(super) fn own_key_id(credential: &EnrolmentCredential, source: &CertificateS
 pub(super) async fn find_prior_enrolment(
     issuer: &CertificateIssuer,
     credential: &EnrolmentCredential,
-    (device, current): (&DeviceId, Option<&DeviceView>),
+    device: &DeviceId,
+    current: Option<&DeviceView>,
     source: &CertificateSource,
 ) -> Result<PriorEnrolment, ServiceError> {
     if let EnrolmentCredential::Renewal(_, peer_certificate) = credential {

@@ -286,7 +286,7 @@ impl SiteService {
             )));
         };
 
-        let change = mirror::change((kind, name), spec.clone(), current);
+        let change = mirror::change(kind, name, spec.clone(), current);
         if kind == Kind::Authority {
             // Do not restrict a CA that this cluster already trusts.
             if current.is_none() && self.trusts(&spec) {

@@ -458,7 +458,7 @@ impl Source {
             .map_err(|error| invalid(&error))?
             .into_parts();
         self.key
-            .sign(&mut parts, &[], (&self.region, service), clock::now())
+            .sign(&mut parts, &[], &self.region, service, clock::now())
             .map_err(|error| invalid(&error))?;
         Ok(Request::from_parts(parts, body))
     }

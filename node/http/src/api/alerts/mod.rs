@@ -114,7 +114,7 @@ async fn list(
     let query: AlertFilterParams = parameters.parse()?;
     let listing = AlertListQuery {
         states: parse_states(query.state.as_deref().unwrap_or("all"))?,
-        ..paged_listing(&parameters, ("rule", query.rule.as_deref()))?
+        ..paged_listing(&parameters, "rule", query.rule.as_deref())?
     };
     let limit = parameters.limit()?;
     let mut page = context.services.alerts.list(&scope, listing).await?;
@@ -321,7 +321,7 @@ async fn deliveries(
                 "`alert` must be the number of an alert",
             )
         })?,
-        ..paged_listing(&parameters, ("channel", query.channel.as_deref()))?
+        ..paged_listing(&parameters, "channel", query.channel.as_deref())?
     };
 
     let limit = parameters.limit()?;
@@ -378,7 +378,8 @@ fn parse_states(filter: &str) -> Result<Vec<alerts::State>, Problem> {
 /// next page.
 fn paged_listing(
     parameters: &Parameters,
-    (parameter, value): (&str, Option<&str>),
+    parameter: &str,
+    value: Option<&str>,
 ) -> Result<AlertListQuery, Problem> {
     let name = value.map(Name::parse).transpose();
     let invalid_name = |error: umbel_core::ids::NameError| {

@@ -148,8 +148,8 @@ pub(super) async fn list(
             .as_deref()
             .filter(|text| !text.is_empty())
             .map(str::to_owned),
-        since: time(&parameters, ("from", query.from.as_deref()), now)?,
-        until: time(&parameters, ("to", query.to.as_deref()), now)?,
+        since: time(&parameters, "from", query.from.as_deref(), now)?,
+        until: time(&parameters, "to", query.to.as_deref(), now)?,
         devices: super::all_cameras().query,
         person: None,
     };

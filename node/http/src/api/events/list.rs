@@ -94,8 +94,8 @@ fn parse_event_filter(parameters: &Parameters, now: Timestamp) -> Result<Filter,
         id: id("id", options.id.as_deref())?,
         person: id("person", query.person.as_deref())?,
         kind: query.kind.text,
-        since: time(parameters, ("from", query.from.as_deref()), now)?,
-        until: time(parameters, ("to", query.to.as_deref()), now)?,
+        since: time(parameters, "from", query.from.as_deref(), now)?,
+        until: time(parameters, "to", query.to.as_deref(), now)?,
         devices: None,
     })
 }
@@ -234,7 +234,7 @@ pub(super) async fn count(
     let now = context.services.clock.wall();
     let yesterday = Timestamp::from_millis(now.millis().saturating_sub(DAY));
     let query: SinceParams = parameters.parse()?;
-    let since = time(&parameters, ("from", query.from.as_deref()), now)?.unwrap_or(yesterday);
+    let since = time(&parameters, "from", query.from.as_deref(), now)?.unwrap_or(yesterday);
 
     let device = context.services.devices.get(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;

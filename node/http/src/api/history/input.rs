@@ -81,7 +81,8 @@ pub(super) fn zone(parameters: &Parameters) -> Result<Option<Zone>, Problem> {
 
 pub(crate) fn time(
     parameters: &Parameters,
-    (name, value): (&str, Option<&str>),
+    name: &str,
+    value: Option<&str>,
     now: Timestamp,
 ) -> Result<Option<Timestamp>, Problem> {
     let zone = zone(parameters)?.unwrap_or_default();
@@ -101,10 +102,10 @@ pub(super) fn range(
     default_length: u64,
 ) -> Result<TimeRange, Problem> {
     let query: TimeRangeParams = parameters.parse()?;
-    let to = time(parameters, ("to", query.to.as_deref()), now)?;
+    let to = time(parameters, "to", query.to.as_deref(), now)?;
     let end = to.unwrap_or(now).millis();
     let range = TimeRange {
-        from: time(parameters, ("from", query.from.as_deref()), now)?
+        from: time(parameters, "from", query.from.as_deref(), now)?
             .unwrap_or_else(|| Timestamp::from_millis(end.saturating_sub(default_length))),
         to: to.unwrap_or_else(|| Timestamp::from_millis(end + CLOCK_SKEW_MILLIS)),
     };

@@ -290,7 +290,7 @@ fn reconstruct_outages(
 
 fn parse_point_in_time(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem> {
     let query: PointInTimeParams = parameters.parse()?;
-    Ok(input::time(parameters, ("at", query.at.as_deref()), now)?
+    Ok(input::time(parameters, "at", query.at.as_deref(), now)?
         .unwrap_or(now)
         .min(now))
 }

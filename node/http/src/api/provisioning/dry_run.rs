@@ -252,16 +252,21 @@ async fn preview_device(
         .find_for_create(scope, &thing.name, forbidden)
         .await?;
 
-    let device = (&thing.name, current.as_ref());
     let attributes = EnrollmentAttributes::from(&thing);
     let plan = plan_enrolment(
         &context.services,
         &EnrolmentCredential::Bootstrap(None),
-        device,
+        &thing.name,
+        current.as_ref(),
         &attributes,
         false,
     );
-    let unprovisioned = Box::pin(check_unprovisioned(&context.services, device)).await;
+    let unprovisioned = Box::pin(check_unprovisioned(
+        &context.services,
+        &thing.name,
+        current.as_ref(),
+    ))
+    .await;
 
     let (changes, rejection) = match unprovisioned.and(plan) {
         Ok((patch, _)) => {
