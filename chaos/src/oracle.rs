@@ -379,7 +379,7 @@ fn check_queue(queue: &str, acknowledged: &[u64], received: &[u64], verdict: &mu
     for pair in first_arrivals.windows(2) {
         if let [before, after] = pair {
             verdict.check(before < after, || {
-                format!("{queue}: message {after} arrived before {before}")
+                format!("{queue}: message {before} arrived before {after}")
             });
         }
     }

@@ -170,10 +170,10 @@ pub(super) async fn run(mut driver: GossipDriver) {
                 let seeds = seeds.borrow_and_update().clone();
                 driver.update_contacts(&seeds);
             },
-            order = driver.commands.recv() => match order {
+            command = driver.commands.recv() => match command {
                 Some(GossipCommand::Keys(keys)) => driver.core.set_keys(keys),
-                Some(GossipCommand::Contacts(places)) => {
-                    driver.contacts = places;
+                Some(GossipCommand::Contacts(contacts)) => {
+                    driver.contacts = contacts;
                     let seeds = seeds.borrow().clone();
                     driver.update_contacts(&seeds);
                 },

@@ -94,7 +94,7 @@ impl Rebuilder {
                     .await?
             },
             None => vec![
-                self.blocking(move |this| this.raise_floor(versions_to_skip))
+                self.blocking(move |rebuilder| rebuilder.raise_floor(versions_to_skip))
                     .await?,
             ],
         };
