@@ -6,7 +6,9 @@ use tracing::debug;
 use umbel_core::{
     changes::Author,
     cluster::Release,
-    device::{self, Change, DeviceRecord, Effect, Input, Link, RecordChange, Reply, Rules},
+    device::{
+        self, Change, DeviceRecord, Effect, Input, Link, PendingWill, RecordChange, Reply, Rules,
+    },
     ids::{SessionEpoch, Term},
     message::Message,
     shadow::{self, Shadow, ShadowKind},
@@ -216,10 +218,19 @@ impl CommandContext<'_> {
     fn awaits_will_delivery(&self, record: &DeviceRecord) -> bool {
         let common = &self.shard.common;
         let is_undelivered = |epoch| !common.wills.is_published(&(self.slot.id().clone(), epoch));
-        record
+        let is_publishing = |will: &PendingWill| {
+            common
+                .wills
+                .is_publishing(&(self.slot.id().clone(), will.epoch))
+        };
+
+        let is_recent = record
             .awaited_wills(common.clock.shared())
-            .any(is_undelivered)
-            && common.oldest_release() >= Release::V0_4
+            .any(is_undelivered);
+        // Without an outage, a late delivery is only slow, and its own timeout bounds the wait.
+        let is_slow =
+            || record.pending_wills.iter().any(is_publishing) && common.all_shards_have_owners();
+        (is_recent || is_slow()) && common.oldest_release() >= Release::V0_4
     }
 
     /// Resolves any in-doubt write and loads the record if it is not cached.

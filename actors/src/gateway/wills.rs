@@ -5,7 +5,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 use umbel_core::{
     device::CONNECT_DELAY_MAX,
@@ -41,10 +41,10 @@ impl Inner {
     }
 
     /// Waits while the owner delivers the will of the connection before `epoch`, so that the messages
-    /// of the new connection cannot overtake it.
-    pub(crate) async fn await_previous_will(&self, client: &ClientId, epoch: SessionEpoch) {
+    /// of the new connection cannot overtake it. Returns `false` after a timeout.
+    pub(crate) async fn await_previous_will(&self, client: &ClientId, epoch: SessionEpoch) -> bool {
         let wills = vec![(client.clone(), SessionEpoch(epoch.0.saturating_sub(1)))];
-        let deadline = Instant::now() + CONNECT_DELAY_MAX;
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         let delivery = async {
             match self.find_route(self.fleet.shard(client)) {
                 Route::Remote(owner) => self.query_node_wills(owner.node, wills, deadline).await,
@@ -53,9 +53,7 @@ impl Inner {
                 },
             }
         };
-        if timeout_at(deadline, delivery).await.is_err() {
-            debug!(%client, "accepted a connect before its previous will was delivered");
-        }
+        timeout(CONNECT_DELAY_MAX, delivery).await.is_ok()
     }
 
     async fn query_node_wills(

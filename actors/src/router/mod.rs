@@ -252,7 +252,7 @@ impl FleetRouter {
             }
         };
         let is_local = local.is_some();
-        let opened = if let Some(opened) = local {
+        let mut opened = if let Some(opened) = local {
             opened
         } else {
             let request = Box::new(OpenSession {
@@ -266,11 +266,13 @@ impl FleetRouter {
 
         // A takeover publishes the previous will, and so does a clean start during a will delay. An
         // owner that responds within its delivery timeout has delivered that will.
-        if let Ok(opened) = &opened
-            && (opened.taken_over.is_some() || (has_will_delay && !opened.session_present))
+        if let Ok(session) = &opened
+            && (session.taken_over.is_some() || (has_will_delay && !session.session_present))
             && started_at.elapsed() >= DELIVERY_TIMEOUT
+            && !Box::pin(inner.await_previous_will(client, session.epoch)).await
         {
-            Box::pin(inner.await_previous_will(client, opened.epoch)).await;
+            // The connect is abandoned, and the owner decides how long its retry waits.
+            opened = Err(Refused::Unknown);
         }
 
         let mut is_superseded = false;

@@ -17,13 +17,17 @@ use umbel_core::{
     cluster::Release,
     contracts::Contracts,
     device::{Input, Rules},
+    ids::ShardId,
     overload::Cause,
     profiles::Profiles,
     rollouts::Rollouts,
     streams::{ErasureLog, HistoryPort},
     time::Tick,
 };
-use umbel_storage::{ledger::Ledger, nodes::Nodes};
+use umbel_storage::{
+    ledger::Ledger,
+    nodes::{Nodes, Reachability},
+};
 
 use super::{Shard, gateways::Gateways, slot::Slot};
 use crate::{
@@ -118,6 +122,15 @@ pub(crate) struct Common {
 }
 
 impl Common {
+    pub(crate) fn all_shards_have_owners(&self) -> bool {
+        let mut gone_peers = self.nodes.peers();
+        gone_peers.retain(|peer| peer.reachability == Reachability::Gone);
+        (0..self.ledger.shards()).all(|shard| {
+            let owner = self.nodes.owner(ShardId(shard));
+            owner.is_some_and(|owner| gone_peers.iter().all(|peer| peer.node != owner.node))
+        })
+    }
+
     pub(crate) fn new(
         config: Config,
         ledger: Arc<dyn Ledger>,

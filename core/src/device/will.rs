@@ -18,8 +18,8 @@ const PENDING_WILLS_MAX: usize = 8;
 /// room for a flag, and every release overwrites this field when it publishes the will.
 const REPLACEMENT_MARK: Timestamp = Timestamp::from_millis(1);
 
-/// Longest time for which a will delays its client's next connect. One unavailable subscriber must
-/// not lock the client out.
+/// Longest time for which a will delays its client's next connect during an outage. One unavailable
+/// shard must not lock out the clients of the others.
 pub const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 impl DeviceRecord {

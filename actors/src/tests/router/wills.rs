@@ -69,7 +69,7 @@ fn stall_wills(net: &TestCluster) -> watch::Sender<bool> {
 }
 
 #[tokio::test]
-async fn a_reconnect_waits_for_the_previous_will_for_a_bounded_time() {
+async fn a_reconnect_waits_for_the_previous_will_unless_an_outage_lasts() {
     // Node 3 owns the shard.
     for (gateway, is_delivered) in [(2, true), (3, false)] {
         let net = TestCluster::new(3).await;
@@ -89,6 +89,9 @@ async fn a_reconnect_waits_for_the_previous_will_for_a_bounded_time() {
             is_over.send_replace(true);
         } else {
             net.clock.advance(Duration::from_secs(10));
+            let early = tokio::time::timeout(Duration::from_millis(400), &mut connect).await;
+            assert!(early.is_err());
+            net.set_owner(ShardId(shard("d").0 ^ 1), None);
         }
         connect.await.expect("admitted");
         assert_eq!(net.count("bye"), 1);
