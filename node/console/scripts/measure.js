@@ -1,5 +1,6 @@
 // Measures how soon the console is usable with a large fleet, and what ten viewers cost the node that serves them.
 // `UMBEL=../../target/release/umbel node scripts/measure.js [--devices 100000] [--nodes 1] [--rounds 5] [--seconds 20]`
+// `--seconds 0` measures only the page loads.
 import { readFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -102,6 +103,27 @@ function spread(all, digits) {
   return `median ${sorted[sorted.length >> 1] ?? ''} (${sorted[0] ?? ''} to ${sorted.at(-1) ?? ''})`;
 }
 
+/** @param {number} pid */
+async function measureViewers(pid) {
+  // Alternate the two measurements, so that drift affects both equally.
+  const [alone, costs] = /** @type {[number[], number[]]} */ ([[], []]);
+  for (let round = 0; round < Number(values.rounds); round++) {
+    const without = await cpuPercent(pid);
+    const pages = [];
+    for (const path of VIEWERS) {
+      pages.push(await browser.newPage());
+      await pages.at(-1)?.goto(origin + path);
+    }
+    costs.push((await cpuPercent(pid)) - without);
+    alone.push(without);
+    for (const page of pages) await page.close();
+    // A node keeps reading the other nodes' events for a minute after its last subscriber has left.
+    if (values.nodes !== '1') await pause(61_000);
+  }
+  console.log(`the node at ${EVENTS} events/s, % of a core: ${spread(alone, 1)}`);
+  console.log(`ten viewers add: ${spread(costs, 1)}`);
+}
+
 const browser = await chromium.launch(BROWSER);
 try {
   await register();
@@ -120,23 +142,7 @@ try {
     console.log(`${path} with ${DEVICES} devices and an empty cache, usable after ms: ${spread(times, 0)}`);
   }
 
-  // Alternate the two measurements, so that drift affects both equally.
-  const [alone, costs] = /** @type {[number[], number[]]} */ ([[], []]);
-  for (let round = 0; round < Number(values.rounds); round++) {
-    const without = await cpuPercent(node.pid);
-    const pages = [];
-    for (const path of VIEWERS) {
-      pages.push(await browser.newPage());
-      await pages.at(-1)?.goto(origin + path);
-    }
-    costs.push((await cpuPercent(node.pid)) - without);
-    alone.push(without);
-    for (const page of pages) await page.close();
-    // A node keeps reading the other nodes' events for a minute after its last subscriber has left.
-    if (values.nodes !== '1') await pause(61_000);
-  }
-  console.log(`the node at ${EVENTS} events/s, % of a core: ${spread(alone, 1)}`);
-  console.log(`ten viewers add: ${spread(costs, 1)}`);
+  if (SECONDS > 0) await measureViewers(node.pid);
 } finally {
   await browser.close();
   await stop();
