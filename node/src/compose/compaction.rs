@@ -6,11 +6,11 @@
 use std::{sync::Arc, time::Duration};
 
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
-use umbel_core::{cluster::Release, ids::ShardId};
+use umbel_core::cluster::Release;
 use umbel_storage::{
-    Ledger as _,
     nodes::Nodes,
-    state::{State, StateError},
+    state::{State as _, StateError},
+    store::StateStore,
 };
 
 use super::disk::Disk;
@@ -23,9 +23,8 @@ const SLACK_BYTES: u64 = 256 << 20;
 
 #[derive(Clone)]
 struct Compactor {
-    state: Arc<dyn State>,
+    state: Arc<StateStore>,
     nodes: Arc<dyn Nodes>,
-    shards: u16,
     slack_bytes: u64,
     /// Size after the last compaction. It must double before the next, in case the estimate is too low.
     compacted_bytes: u64,
@@ -33,9 +32,8 @@ struct Compactor {
 
 pub(super) fn start(disk: &Disk, nodes: Arc<dyn Nodes>) -> TaskHandle {
     let compactor = Compactor {
-        state: Arc::clone(&disk.state) as Arc<dyn State>,
+        state: Arc::clone(&disk.state),
         nodes,
-        shards: disk.shards.shards(),
         slack_bytes: SLACK_BYTES,
         compacted_bytes: 0,
     };
@@ -70,7 +68,7 @@ impl Compactor {
         }
 
         let bytes_before = self.state.size_bytes();
-        let limit = AMPLIFICATION_MAX * self.snapshot_bytes() + self.slack_bytes;
+        let limit = AMPLIFICATION_MAX * self.state.snapshot_bytes() + self.slack_bytes;
         if bytes_before <= limit.max(2 * self.compacted_bytes) {
             return Ok(None);
         }
@@ -80,23 +78,15 @@ impl Compactor {
         tracing::info!(bytes_before, bytes_after, "compacted the state store");
         Ok(Some(bytes_after))
     }
-
-    fn snapshot_bytes(&self) -> u64 {
-        let shards = (0..self.shards).map(ShardId).chain([ShardId::META]);
-        shards
-            .filter_map(|shard| self.state.latest_snapshot(shard).ok()??.source().ok())
-            .map(|source| source.length())
-            .sum()
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::ids::NodeId;
+    use umbel_core::ids::{NodeId, ShardId};
     use umbel_storage::{
         Boot,
         memory::MemoryNodes,
-        store::{StateOptions, StateStore},
+        store::StateOptions,
         table::{Table, Write},
     };
 
@@ -105,13 +95,11 @@ mod tests {
     #[test]
     fn a_store_is_compacted_once_it_is_mostly_garbage_and_all_nodes_run_0_4() {
         let folder = tempfile::tempdir().unwrap();
-        let state: Arc<dyn State> =
-            Arc::new(StateStore::open(&StateOptions::new(folder.path(), 1)).unwrap());
+        let state = Arc::new(StateStore::open(&StateOptions::new(folder.path(), 1)).unwrap());
         let nodes = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
         let compactor = Compactor {
             state: Arc::clone(&state),
             nodes: Arc::<MemoryNodes>::clone(&nodes),
-            shards: 1,
             slack_bytes: 0,
             compacted_bytes: 0,
         };

@@ -20,7 +20,12 @@ use super::{
     shard::Applied,
     snapshots::to_state_error,
 };
-use crate::{crash, panic_guard::catch_panic, permissions, state::StateError};
+use crate::{
+    crash,
+    panic_guard::catch_panic,
+    permissions,
+    state::{State as _, StateError},
+};
 
 const PRIMARY: &str = "sled";
 const ALTERNATE: &str = "sled-alternate";
@@ -28,6 +33,8 @@ const MARKER: &str = "use-alternate";
 /// Time for which writes may wait while the rewrite acquires a set of locks.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 const PAUSE_ATTEMPTS: usize = 100;
+/// Expected size of a new store, as a multiple of its snapshots.
+const COPY_AMPLIFICATION: u64 = 3;
 /// One large sync at the end would delay the Raft log.
 const SYNC_BYTES: usize = 8 << 20;
 
@@ -78,6 +85,14 @@ fn failure(detail: &str) -> RowError {
 }
 
 impl StateStore {
+    /// Returns the size of the latest snapshots, which estimates the live data.
+    pub fn snapshot_bytes(&self) -> u64 {
+        (0..self.shards.len())
+            .filter_map(|index| self.latest_snapshot(self.id_at(index)).ok()??.source().ok())
+            .map(|source| source.length())
+            .sum()
+    }
+
     pub(super) fn rewrite_rows(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
         let _rewrite_guard = self.rewrite_lock.lock();
         let state_dir = &self.options.dir;
@@ -116,7 +131,10 @@ struct Rewrite<'a> {
 impl<'a> Rewrite<'a> {
     fn run(&self) -> Result<(), RowError> {
         let options = &self.store.options;
-        self.ensure_can_write(self.with_source(|source| Ok(source.size_bytes()))?)?;
+        // The copy has no garbage. If this estimate is too low, `copy_all` stops in time.
+        let store_bytes = self.with_source(|source| Ok(source.size_bytes()))?;
+        self.ensure_can_write(store_bytes.min(COPY_AMPLIFICATION * self.store.snapshot_bytes()))?;
+
         let dir = Directories::find(&options.dir)?.spare;
         let mut target = Rows::open(&dir, options.cache_bytes, &self.store.space)?;
         permissions::restrict_permissions(&dir)?;

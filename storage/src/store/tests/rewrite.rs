@@ -78,3 +78,26 @@ fn a_rewrite_does_not_start_without_spare_space() {
     assert!(error.to_string().contains("free space"), "{error}");
     state.apply(S, 1, b"", &[put("kept", "1")]).unwrap();
 }
+
+#[test]
+fn a_rewrite_needs_no_space_for_garbage() {
+    let home = tempfile::tempdir().unwrap();
+    let space = DiskSpace::new(Arc::new(|| Ok(257 << 20)), 0, std::time::Duration::ZERO);
+    let options = StateOptions {
+        space: Some(Arc::new(space)),
+        ..options(home.path())
+    };
+    let state = StateStore::open(&options).unwrap();
+    let keys: Vec<_> = (0..2_000).map(|number| number.to_string()).collect();
+    let puts: Vec<_> = keys
+        .iter()
+        .map(|key| put(key, &"x".repeat(2_000)))
+        .collect();
+    let deletes: Vec<_> = keys.iter().map(|key| delete(key)).collect();
+    state.apply(S, 1, b"", &puts).unwrap();
+    state.apply(S, 2, b"", &deletes).unwrap();
+    state.checkpoint(S).unwrap();
+    assert!(state.size_bytes() > 2 << 20);
+
+    state.rewrite(&|| false).unwrap();
+}
