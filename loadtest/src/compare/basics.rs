@@ -25,8 +25,8 @@ use crate::{
 };
 
 /// A closed connection occupies its port for a minute, so each wave of each run uses its own source
-/// addresses and stays within their port range.
-const CONNECTIONS_PER_ADDRESS: usize = 10_000;
+/// addresses. Above about 7,000 connections per address, the search for a free port limits the rate.
+const CONNECTIONS_PER_ADDRESS: usize = 4_000;
 /// Maximum concurrent connection attempts.
 const CONNECTING_MAX: usize = 128;
 const KEEP_ALIVE: Duration = Duration::from_mins(20);
