@@ -130,7 +130,7 @@ impl<G: Admission> ServerContext<G> {
 
 impl<G> fmt::Debug for ServerContext<G> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Edge")
+        f.debug_struct("ServerContext")
             .field("limits", &self.limits)
             .finish_non_exhaustive()
     }

@@ -396,7 +396,7 @@ impl From<Refused> for FleetError {
 
 impl fmt::Debug for ActivityHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pulse")
+        f.write_str("ActivityHook")
     }
 }
 

@@ -171,7 +171,12 @@ fn a_failed_sync_is_fatal_once_and_acknowledges_nothing() {
 
 #[test]
 fn every_acknowledgement_has_a_sync_before_it() {
-    let Fixture { log, faults, .. } = rig();
+    let Fixture {
+        log,
+        faults,
+        home: _home,
+        ..
+    } = rig();
     for index in 1..20 {
         let before = faults.syncs.load(Ordering::SeqCst);
         append(&log, G, index, &["a"]).expect("durable");
@@ -291,7 +296,12 @@ fn admission_follows_the_free_space_and_votes_still_get_through() {
 
 #[test]
 fn appends_of_many_groups_share_syncs() {
-    let Fixture { log, faults, .. } = rig();
+    let Fixture {
+        log,
+        faults,
+        home: _home,
+        ..
+    } = rig();
     let (sender, receiver) = mpsc::channel();
     let before = faults.syncs.load(Ordering::SeqCst);
     for index in 1..=20 {
@@ -315,7 +325,12 @@ fn appends_of_many_groups_share_syncs() {
 
 #[test]
 fn a_panicking_callback_fails_the_log_without_hanging_requests() {
-    let Fixture { log, ends, .. } = rig();
+    let Fixture {
+        log,
+        ends,
+        home: _home,
+        ..
+    } = rig();
     append(&log, G, 1, &["a"]).expect("durable");
     log.set_meta(G, Meta::Vote, "v".into(), Box::new(|_| panic!("a defect")));
     let outcome = append(&log, G, 2, &["b"]);
