@@ -350,7 +350,11 @@ impl Gateway {
     }
 
     pub(crate) fn has_disconnect_backlog(&self, shard: ShardId) -> bool {
-        self.clients(shard).lock().disconnects.len() >= DISCONNECT_BACKLOG
+        self.disconnect_count(shard) >= DISCONNECT_BACKLOG
+    }
+
+    pub(super) fn disconnect_count(&self, shard: ShardId) -> usize {
+        self.clients(shard).lock().disconnects.len()
     }
 
     pub(crate) fn connection_count(&self, shard: ShardId) -> usize {

@@ -5,6 +5,7 @@ pub(crate) mod concurrency;
 pub(crate) mod connect_batches;
 pub(crate) mod connections;
 pub(crate) mod digest;
+pub(crate) mod disconnect_rate;
 mod held_connections;
 pub(crate) mod reconciliation;
 mod resync_client;

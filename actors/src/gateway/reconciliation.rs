@@ -25,7 +25,9 @@ use umbel_storage::{
 };
 
 use super::{
-    activity, held_connections,
+    activity,
+    disconnect_rate::STORM_LINGER,
+    held_connections,
     resync_client::{self, clear_recorded},
     rpc::RecordDisconnects,
 };
@@ -43,6 +45,7 @@ const TASKS_MAX: usize = 8;
 const DISCONNECT_BATCH_SIZE: usize = 256;
 /// The same while connects wait. Full batches would delay them until their windows close.
 const STORM_DISCONNECT_BATCH_SIZE: usize = 64;
+const STORM_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Abandoned connects per review request. Each may cause a query back to this gateway.
 const REVIEW_BATCH_SIZE: usize = 256;
 /// Time after which a peer that has connected has seen that this node is alive.
@@ -183,6 +186,8 @@ struct Reconciler {
     next_report_at: Instant,
     /// The shard whose disconnects are sent first, so that no shard waits for all others.
     first_shard: usize,
+    /// In a storm, the time at which each shard sends its incomplete batch of disconnects.
+    batch_due_at: BTreeMap<ShardId, Instant>,
     next_anti_entropy_at: Instant,
     anti_entropy_shard: usize,
 }
@@ -203,6 +208,7 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         links: BTreeMap::new(),
         next_report_at: now,
         first_shard: 0,
+        batch_due_at: BTreeMap::new(),
         next_anti_entropy_at: now,
         anti_entropy_shard: 0,
         inner: Arc::clone(&inner),
@@ -248,7 +254,7 @@ impl Reconciler {
             || (has_capacity && inner.has_disconnects.swap(false, Ordering::AcqRel))
         {
             self.next_report_at = polling::deadline(inner.timing.retry_interval);
-            self.report_disconnects();
+            self.report_disconnects(now);
             self.review_abandoned();
             inner.meters.set_totals(inner.gateway.totals());
         }
@@ -388,7 +394,8 @@ impl Reconciler {
         self.retries.insert(shard, retry);
     }
 
-    fn report_disconnects(&mut self) {
+    fn report_disconnects(&mut self, now: Instant) {
+        let is_storm = self.inner.disconnect_rate.is_storm(now);
         let batch_size = if self.inner.has_connect_backlog() {
             STORM_DISCONNECT_BATCH_SIZE
         } else {
@@ -400,6 +407,17 @@ impl Reconciler {
             if self.tasks.len() >= TASKS_MAX || self.reporting.contains(&shard) {
                 continue;
             }
+
+            if is_storm && (1..batch_size).contains(&self.inner.gateway.disconnect_count(shard)) {
+                let due_at = *self.batch_due_at.entry(shard).or_insert(now + STORM_LINGER);
+                if now < due_at {
+                    // Polling is cheaper than a wake-up for each disconnect, which the flag suppresses.
+                    self.inner.has_disconnects.store(true, Ordering::Release);
+                    self.next_report_at = self.next_report_at.min(now + STORM_POLL_INTERVAL);
+                    continue;
+                }
+            }
+            self.batch_due_at.remove(&shard);
 
             let disconnects = self.inner.gateway.pending_disconnects(shard, batch_size);
             if !disconnects.is_empty() {

@@ -40,6 +40,7 @@ use crate::{
         concurrency::ShardLimiter,
         connect_batches::ConnectBatches,
         connections::{ConnectionNotHeld, Gateway},
+        disconnect_rate::DisconnectRate,
         reconciliation::GatewayTasks,
         rpc::{MarkConnectionLost, OpenSession, RecordClientError, RecordDisconnects},
         shadow_admission::ShadowLimiter,
@@ -133,6 +134,7 @@ pub(crate) struct Inner {
     /// Limits disconnects that are sent individually. In a mass disconnect, the background task
     /// sends most of them in batches.
     pub(crate) disconnect_limiter: ShardLimiter,
+    pub(crate) disconnect_rate: DisconnectRate,
     /// Limits the requests of devices to their own shadows.
     pub(crate) device_shadow_limiter: Arc<ShadowLimiter>,
     /// Limits all other shadow requests over MQTT, so that a busy fleet does not crowd out apps.
@@ -174,6 +176,7 @@ impl FleetRouter {
             connect_limiter: ShardLimiter::for_connects(shards, common.config.timeout_scale),
             connect_batches: Arc::default(),
             disconnect_limiter: ShardLimiter::for_disconnects(shards),
+            disconnect_rate: DisconnectRate::default(),
             device_shadow_limiter: ShadowLimiter::new(shards, common.config.timeout_scale),
             app_shadow_limiter: ShadowLimiter::new(shards, common.config.timeout_scale),
             has_disconnects: AtomicBool::new(false),
@@ -351,9 +354,14 @@ impl FleetRouter {
             return Ok(());
         }
 
-        let permit = inner.disconnect_limiter.try_acquire(shard.id);
-        let Some(_permit) = permit.filter(|_| !inner.gateway.has_disconnect_backlog(shard.id))
-        else {
+        let should_batch = inner.disconnect_rate.record(Instant::now())
+            || inner.gateway.has_disconnect_backlog(shard.id);
+        let permit = if should_batch {
+            None
+        } else {
+            inner.disconnect_limiter.try_acquire(shard.id)
+        };
+        let Some(_permit) = permit else {
             // Batched disconnects share log entries, and the caller does not have to wait.
             if !inner.has_disconnects.swap(true, Ordering::AcqRel) {
                 inner.wakeup.notify_one();

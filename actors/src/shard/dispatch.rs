@@ -197,7 +197,8 @@ impl Shard {
                 },
                 Some(Worker::Task(_)) | None => {
                     let task = one_shot::run(Arc::clone(self), Arc::clone(&slot), command);
-                    drop(tokio::spawn(task));
+                    // Tokio copies an unboxed future several times.
+                    drop(tokio::spawn(Box::pin(task)));
                     Ok(())
                 },
             };

@@ -17,6 +17,9 @@ use crate::{
     topic::aws::LifecycleEvent,
 };
 
+/// Usual size of an event without its client ID and principal.
+const BODY_BYTES: usize = 280;
+
 /// The client that an event describes.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
@@ -125,19 +128,19 @@ struct EventBuilder {
 impl EventBuilder {
     fn new(event: LifecycleEvent, subject: Subject<'_>, now: Timestamp) -> Option<Self> {
         let topic = event.topic(subject.client)?;
-        let event_body = Self {
-            topic,
-            body: String::from("{"),
-            now,
-        }
-        .text("clientId", subject.client.as_str())
-        .raw("timestamp", now.millis())
-        .text("eventType", event.name())
-        .text(
-            "sessionIdentifier",
-            &session_identifier(subject.client, subject.epoch),
-        )
-        .text("principalIdentifier", subject.principal);
+        let mut body = String::with_capacity(
+            BODY_BYTES + 2 * subject.client.as_str().len() + subject.principal.len(),
+        );
+        body.push('{');
+        let event_body = Self { topic, body, now }
+            .text("clientId", subject.client.as_str())
+            .raw("timestamp", now.millis())
+            .text("eventType", event.name())
+            .text(
+                "sessionIdentifier",
+                &session_identifier(subject.client, subject.epoch),
+            )
+            .text("principalIdentifier", subject.principal);
 
         Some(match subject.kind {
             Kind::Device => event_body.text("thingName", subject.client.as_str()),
@@ -145,21 +148,21 @@ impl EventBuilder {
         })
     }
 
-    fn key(&mut self, name: &str) {
+    /// Field names need no escaping.
+    fn key(&mut self, name: &'static str) {
         if !self.body.ends_with('{') {
             self.body.push(',');
         }
-        write_string(&mut self.body, name);
-        self.body.push(':');
+        self.body.extend(["\"", name, "\":"]);
     }
 
-    fn text(mut self, name: &str, value: &str) -> Self {
+    fn text(mut self, name: &'static str, value: &str) -> Self {
         self.key(name);
         write_string(&mut self.body, value);
         self
     }
 
-    fn raw(mut self, name: &str, value: impl std::fmt::Display) -> Self {
+    fn raw(mut self, name: &'static str, value: impl std::fmt::Display) -> Self {
         self.key(name);
         write_display(&mut self.body, value);
         self

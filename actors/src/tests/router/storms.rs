@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use umbel_core::{cluster::Release, device::Presence, ids::NodeId};
+use umbel_core::{
+    cluster::Release,
+    device::{DisconnectReason, Presence},
+    ids::{NodeId, SessionEpoch},
+};
 
 use super::net::{TestCluster, shard};
 use crate::{
@@ -52,6 +56,30 @@ async fn a_batch_whose_response_is_lost_opens_each_session_once() {
     assert_eq!(count(&net.router(2), Presence::Online), 20);
     assert!(net.rpc_count("connect") > 2, "the gateway retried");
     assert!(net.node(1).evicted.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mass_disconnect_is_batched_even_if_the_owner_keeps_up() {
+    let net = TestCluster::new(2).await;
+    connect_all(&net, 0..600).await;
+
+    let ids = (0..)
+        .map(|n| format!("d{n}"))
+        .filter(|id| shard(id) == shard("d"));
+    for id in ids.take(600) {
+        let reason = DisconnectReason::ConnectionLost;
+        net.disconnect(1, &id, SessionEpoch(1), reason)
+            .await
+            .unwrap();
+        tokio::task::yield_now().await;
+    }
+
+    eventually("all are offline", || {
+        count(&net.router(2), Presence::Offline) == 600
+    })
+    .await;
+    let requests = net.rpc_count("ended");
+    assert!((200..205).contains(&requests), "{requests}");
 }
 
 #[tokio::test(start_paused = true)]
