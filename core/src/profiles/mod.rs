@@ -15,6 +15,7 @@ mod message;
 mod naming;
 mod parameter;
 mod pattern;
+mod registration;
 mod shipped;
 pub(crate) mod spec;
 mod spelling;

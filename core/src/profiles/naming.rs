@@ -90,6 +90,22 @@ impl Naming {
         name.is_some_and(|name| self.device(name).as_ref() == Ok(device))
     }
 
+    /// Returns the device that owns the topics of this ID. It differs from an ID that is an alias.
+    pub(crate) fn topic_owner(&self, device: &DeviceId) -> Result<DeviceId, String> {
+        let name = self.unescaped(device);
+        self.device(name.as_deref().unwrap_or_else(|| self.name(device)))
+    }
+
+    /// Like [`Self::topic_owner`], but accepts any notation of a hexadecimal address.
+    pub(crate) fn intended_id(&self, device: &DeviceId) -> Result<DeviceId, String> {
+        if self.hex_digits.is_some()
+            && let Ok(id) = self.device(&self.name(device).replace([':', '-', '_'], ""))
+        {
+            return Ok(id);
+        }
+        self.topic_owner(device)
+    }
+
     /// Returns the accepted spellings of a name. Their number is the same for every device.
     pub(crate) fn spellings(&self, name: &str) -> Vec<String> {
         let mut spellings = vec![name.to_owned()];

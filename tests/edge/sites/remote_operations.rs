@@ -357,3 +357,17 @@ fn a_site_that_starts_cancels_only_the_commands_that_the_cloud_no_longer_lists()
         "{all}"
     );
 }
+
+#[test]
+fn an_import_moves_a_device_out_of_its_site_only_with_the_flag() {
+    let pair = joined();
+    let cloud = pair.cloud();
+    let import = r"printf 'id,site\nbox,HQ\n' | umbel ctl device import -";
+    for option in ["--dry-run", ""] {
+        super::shell_error(cloud, &format!("{import} {option}"));
+    }
+    assert_eq!(get(cloud, "devices/box")["site"], "hq");
+
+    shell_ok(cloud, &format!("{import} --allow-site-moves"));
+    assert_eq!(get(cloud, "devices/box")["site"], "HQ");
+}

@@ -48,6 +48,8 @@ pub struct ImportOptions {
     pub certificates: CertificateMode,
     /// Overrides the configured validity of certificates.
     pub validity: Option<Duration>,
+    /// Rows may move devices out of a linked edge site.
+    pub allows_site_moves: bool,
 }
 
 /// A change of one device, for the audit log.

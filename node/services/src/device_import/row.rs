@@ -17,6 +17,7 @@ use umbel_core::{
     device_import::{DeviceRow, ValidRow},
     ids::DeviceId,
     json::members,
+    sites::SyncSide,
 };
 use umbel_pki::{SigningRequest, certificate_id};
 
@@ -189,6 +190,11 @@ impl<'a> RowImporter<'a> {
         let grantor = Grantor::new(self.services, &self.permissions);
         Box::pin(grantor.check_record(&row.device, current, &next)).await?;
         validate_attributes(self.services, &before, &next)?;
+        let profiles = self.services.fleet.local().profiles();
+        profiles
+            .check_import(&row.device, &before, &next)
+            .map_err(invalid)?;
+        self.check_site_move(&before, &next).boxed().await?;
 
         let needs_certificate = match self.options.certificates {
             CertificateMode::None => false,
@@ -230,6 +236,29 @@ impl<'a> RowImporter<'a> {
             site: next.site,
             csr: csr.map_err(|error| invalid(format!("csr: {error}")))?,
         })
+    }
+
+    /// An edge site deletes a device that leaves it, and has the only copy of its attachments.
+    async fn check_site_move(
+        &self,
+        before: &Attributes,
+        next: &Attributes,
+    ) -> Result<(), ServiceError> {
+        let Some(site) = &before.site else {
+            return Ok(());
+        };
+        if self.options.allows_site_moves || before.site == next.site {
+            return Ok(());
+        }
+
+        let link = self.services.fleet.sites()?.link(site).await?;
+        if link.is_some_and(|link| link.side() == SyncSide::Cloud && link.is_joined()) {
+            return Err(invalid(format!(
+                "a move from the edge site `{site}` to `{}` deletes the device's events and recordings there: correct the site, or import with --allow-site-moves (allow_site_moves=true)",
+                next.site.as_deref().unwrap_or_default()
+            )));
+        }
+        Ok(())
     }
 
     /// The certificate of an import counts only after [`mark_enrolled`], and only if its key is

@@ -196,6 +196,9 @@ pub struct ImportArgs {
     /// Only check the rows and count the changes.
     #[arg(long, conflicts_with_all = ["list", "follow", "cancel", "delete"])]
     pub dry_run: bool,
+    /// Accept rows that move a device out of a linked edge site, which deletes its events and recordings there.
+    #[arg(long)]
+    pub allow_site_moves: bool,
     /// Issue a certificate for each device that has no valid one.
     #[arg(long)]
     pub certificates: bool,

@@ -69,6 +69,9 @@ struct UploadParams {
     certificates: Option<String>,
     /// The validity of the certificates, such as `90d` or `10y`. Default: `provisioning.certificate_validity`.
     valid_for: Option<String>,
+    /// Accept rows that move a device out of a linked edge site. The site then deletes the device's events and attachments.
+    #[param(required = false, default = false)]
+    allow_site_moves: bool,
 }
 
 fn read_options(parameters: &Parameters) -> Result<ImportOptions, Problem> {
@@ -87,6 +90,7 @@ fn read_options(parameters: &Parameters) -> Result<ImportOptions, Problem> {
     Ok(ImportOptions {
         certificates,
         validity,
+        allows_site_moves: query.allow_site_moves,
     })
 }
 

@@ -303,6 +303,7 @@ async fn keys_stored_after_an_interruption_are_issued_again() {
     let options = ImportOptions {
         certificates: CertificateMode::Missing,
         validity: None,
+        allows_site_moves: false,
     };
     let store = || ImportStore::new(&api.node.services, "local");
     let file = DeviceFile::new(b"id\na").unwrap();

@@ -108,6 +108,9 @@ async fn upload(
         let mode = if args.reissue { "all" } else { "missing" };
         query.push(("certificates", mode.to_owned()));
     }
+    if args.allow_site_moves {
+        query.push(("allow_site_moves", "true".to_owned()));
+    }
 
     let list = client.get(&IMPORTS, &[]).await?;
     let mut earlier_imports: Vec<Value> = items(&list, "items").cloned().collect();
