@@ -60,6 +60,13 @@ pub fn with_author<F: Future>(author: Author, work: F) -> impl Future<Output = F
     context.scope(work)
 }
 
+/// Runs the shadow write of a device endpoint, which a device may call with a token.
+pub fn as_reporter<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    let mut context = RequestContext::current();
+    context.author = context.author.map(Author::into_reporter);
+    context.scope(work)
+}
+
 /// See [`RequestContext::author`].
 pub fn author() -> Option<Author> {
     CONTEXT.try_with(|context| context.author.clone()).ok()?

@@ -141,6 +141,10 @@ fn wrapped(data: &Value) -> Value {
 }
 
 fn registers_and_follows_its_configuration(site: &Site) {
+    let contract =
+        "kind: type\nname: jetson_nano\nspec: {shadows: {registration: {reported_by: device}}}";
+    site.shell(&format!("echo '{contract}' | $UMBEL ctl apply -f -"));
+
     let bootstrap = "--cert factory/batch.pem --key factory/batch.key";
     let request = json!({"device_id": "cam-007", "device_type": "jetson_nano", "location": {"site_id": "north"}});
     let (status, registered) = site.https_request(

@@ -228,6 +228,7 @@ fn shipped_profiles_apply_on_every_node_of_a_cluster() {
     }
     cameras(&cluster);
     controller(&cluster);
+    script_only_controller(&cluster);
 }
 
 fn cluster_session(cluster: &Cluster, name: &str, client: &str) -> Session {
@@ -410,4 +411,21 @@ fn controller(cluster: &Cluster) {
         [device.wait_for_close(), script.wait_for_close()],
         [Some(NOT_AUTHORIZED); 2]
     );
+}
+
+fn script_only_controller(cluster: &Cluster) {
+    const MAC: &str = "0a1b2c3d4e77";
+    let api = cluster.node(0).listener_address("http");
+    let address = cluster.node(1).listener_address("mqtts");
+    let mut script = open(cluster_session(cluster, MAC, "script"), address);
+
+    let reader = format!("tele/f2-{MAC}/access-control-mode/J2/reader-1");
+    let reading = r#"{"timestamp":"2030-01-01 08:00:00.000001","data":"b'badge'"}"#;
+    assert_eq!(script.publish(&reader, reading), 0);
+
+    let events = get(api, &format!("devices/{MAC}/events"));
+    assert_eq!(events["items"][0]["data"]["text"], "badge");
+    let record = get(api, &format!("devices/{MAC}"));
+    assert_eq!(record["type"], "f2");
+    assert_ne!(record["state"], "online");
 }

@@ -103,7 +103,7 @@ impl CommandContext<'_> {
                 is_configuration: rules.configuration.is_config_shadow(kind),
                 is_from_device: request
                     .as_ref()
-                    .is_some_and(|request| author.reports_for(&device, &request.origin)),
+                    .is_some_and(|request| author.reports_for(&device, request)),
                 now,
             };
 

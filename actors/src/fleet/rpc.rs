@@ -34,6 +34,8 @@ pub enum Edit {
         /// The expected revision.
         if_match: Option<u64>,
     },
+    /// Creates an unlisted record. Since 0.4.
+    Discover,
 }
 
 /// A request to a shadow.
@@ -140,6 +142,7 @@ impl Rpc for EditDevice {
                 let input = Input::SetAttributes { patch, if_match };
                 fleet.edit(device, input, call).await.map(Some)
             },
+            Edit::Discover => fleet.edit(device, Input::Discover, call).await.map(Some),
             Edit::Delete { if_match } => fleet.delete(device, if_match, call).await.map(|()| None),
         };
 

@@ -83,11 +83,7 @@ impl Job {
 
     fn author(&self) -> Author {
         if let Some(caller) = &self.caller {
-            return if caller.kind == AuthorKind::App {
-                Author::new(AuthorKind::Bridge, &caller.name)
-            } else {
-                caller.clone()
-            };
+            return caller.clone().into_reporter();
         }
 
         let publisher = self
@@ -211,12 +207,20 @@ impl FleetRouter {
             self.send_job_heartbeat(job).await?;
         }
 
-        if job.message.is_none() || self.is_assignment_cached(job) {
+        // A will must not recreate a deleted device.
+        let may_discover = job.source == MessageSource::SecondaryClient && !job.is_will;
+        // The cache can outlive the record, which an event requires.
+        let needs_record = may_discover && job.interpretation.event.is_some();
+        if job.message.is_none() || !needs_record && self.is_assignment_cached(job) {
             return Ok(());
         }
         let mut is_registered = self.assign_profile(&job.profile, &job.device, true).await?;
         if !is_registered && !is_relayed && job.counts_as_activity() {
             self.send_job_heartbeat(job).await?;
+            is_registered = self.assign_profile(&job.profile, &job.device, true).await?;
+        }
+        if !is_registered && may_discover {
+            Box::pin(self.discover_device(&job.device)).await?;
             is_registered = self.assign_profile(&job.profile, &job.device, true).await?;
         }
         if is_registered {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use umbel_core::{
+    cluster::Release,
     device::Input,
     ids::{ClientId, DeviceId},
 };
@@ -23,6 +24,17 @@ impl FleetRouter {
             patch: patch.clone(),
         };
         self.edit(device, input, Edit::Create { patch }).await
+    }
+
+    /// Creates an unlisted record if the device has none. Does nothing until every node runs 0.4.
+    pub(crate) async fn discover_device(&self, device: &DeviceId) -> Result<(), Refused> {
+        if self.0.nodes.oldest_release() < Release::V0_4 {
+            return Ok(());
+        }
+        match self.edit(device, Input::Discover, Edit::Discover).await {
+            Err(EditError::Refused(error)) => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Applies a JSON merge patch to a device's attributes, if its revision matches `if_match`.

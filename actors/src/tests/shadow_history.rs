@@ -12,7 +12,7 @@ use umbel_core::{
     },
     contracts::{Contract, ShadowWrite, Verdict},
     device::{Attributes, Change, DeviceRecord, Kind},
-    ids::Name,
+    ids::{Name, ShadowName},
     json::{Json, members},
     query::{Query, QueryableDevice},
     shadow::{self, Limits, Origin, Request, Shadow, ShadowKind, Verb},
@@ -66,7 +66,7 @@ async fn progress(router: &FleetRouter) -> Vec<Progress> {
 async fn with_contract(contract: Value) -> Fixture {
     let world = Fixture::new(fast_config()).await;
     let resource = Resource {
-        spec: json!({"shadows": {"$classic": contract}}).to_string(),
+        spec: json!({"shadows": {"$classic": contract, "registration": contract}}).to_string(),
         revision: 1,
         changed_at: AT,
         changed_by: String::new(),
@@ -483,4 +483,31 @@ async fn a_late_erasure_keeps_the_newer_changes_without_the_replaced_values() {
         json!({"a": {"k": 0}, "b": 1}),
     ];
     assert_eq!(states, expected);
+}
+
+#[tokio::test]
+async fn firmware_jobs_and_tokens_at_device_endpoints_write_a_reserved_report() {
+    let registration = ShadowKind::Named(ShadowName::parse("registration").unwrap());
+    for (kind, shadow, is_accepted) in [
+        (AuthorKind::Rollout, registration.clone(), true),
+        (AuthorKind::Rollout, ShadowKind::Classic, false),
+        (AuthorKind::App, registration.clone(), true),
+        (AuthorKind::User, registration, false),
+    ] {
+        let world = Box::pin(with_contract(json!({"reported_by": "device"}))).await;
+        let report = Request {
+            shadow,
+            ..update(&json!({"reported": {"firmware_version": "2"}}))
+        };
+        let write = async {
+            let reply = caller::as_reporter(Box::pin(world.shadow("d", report))).await;
+            matches!(reply.unwrap(), shadow::Reply::Accepted(_))
+        };
+        let author = Author::new(kind, "x");
+        assert_eq!(
+            caller::with_author(author, write).await,
+            is_accepted,
+            "{kind:?}"
+        );
+    }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    device::{DeviceRecord, DisconnectReason, Input, Kind},
+    device::{DeviceRecord, DisconnectReason, Input, Kind, REGISTRATION},
     ids::{ClientId, DeviceId},
-    shadow::Origin,
+    shadow::{Origin, Request, Verb},
 };
 
 /// Part of the storage and wire formats.
@@ -29,7 +29,7 @@ pub enum AuthorKind {
     Site,
     /// Umbel itself, for example after a timeout.
     System,
-    /// An app whose message a profile has accepted as the state of the device.
+    /// An app whose message a profile or a device endpoint has accepted as the state of the device.
     Bridge,
     /// A rollout that withdraws or rolls back its change.
     Rollback,
@@ -74,6 +74,15 @@ impl Author {
         Self::new(kind, "configuration")
     }
 
+    /// Lets an app report a device's state under its own name. Other authors stay unchanged.
+    #[must_use]
+    pub fn into_reporter(mut self) -> Self {
+        if self.kind == AuthorKind::App {
+            self.kind = AuthorKind::Bridge;
+        }
+        self
+    }
+
     /// After a rejected rollback, the device would still get the aborted change. The other end of a
     /// site link has already committed its change.
     pub const fn is_never_rejected(&self) -> bool {
@@ -108,6 +117,7 @@ impl Author {
                 }),
             Input::Relayed(_)
             | Input::Create { .. }
+            | Input::Discover
             | Input::SetAttributes { .. }
             | Input::Delete { .. }
             | Input::EndOfflineSession { .. }
@@ -128,9 +138,13 @@ impl Author {
     }
 
     /// Whether a shadow request carries the device's own state. A rule or a profile may have converted it.
-    pub fn reports_for(&self, device: &DeviceId, origin: &Origin) -> bool {
-        if let Origin::Rule { cause, .. } = origin {
+    pub fn reports_for(&self, device: &DeviceId, request: &Request) -> bool {
+        if let Origin::Rule { cause, .. } = &request.origin {
             return cause.origin.as_ref().map(ClientId::as_str) == Some(device.as_str());
+        }
+        if self.kind == AuthorKind::Rollout {
+            // A firmware job copies the version from the device's status update.
+            return request.verb == Verb::Update && request.shadow.name() == Some(REGISTRATION);
         }
         (self.kind == AuthorKind::Device && *self.name == *device.as_str())
             || self.kind == AuthorKind::Bridge

@@ -80,6 +80,8 @@ pub enum Input {
         /// The initial attributes, as a merge patch.
         patch: Bytes,
     },
+    /// A secondary client has published with the device's certificate.
+    Discover,
     /// An operator changes a device's attributes.
     SetAttributes {
         /// JSON merge patch (RFC 7396).

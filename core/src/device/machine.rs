@@ -64,6 +64,7 @@ pub fn handle(
             context.sync_derived(context.shadow(&current, &request))
         },
         Input::Create { patch } => registry::create(context, &patch),
+        Input::Discover => registry::discover(context),
         Input::SetAttributes { patch, if_match } => {
             registry::set_attributes(context, &patch, if_match)
         },

@@ -34,6 +34,20 @@ pub(super) fn create(context: InputContext<'_>, patch: &Bytes) -> Change {
     apply_patch(update, patch)
 }
 
+/// Creates an unlisted record, as a first connection does, but leaves the presence unchanged.
+pub(super) fn discover(context: InputContext<'_>) -> Change {
+    if context.record.is_some() {
+        return reply_only(Reply::Exists);
+    }
+    let mut update = context.begin_new(Kind::Device);
+    if !update.rules.admission.admits(&update.record) {
+        return reply_only(Reply::NotListed);
+    }
+
+    update.record.unproven = false;
+    apply_patch(update, &Bytes::from_static(b"{}"))
+}
+
 pub(super) fn set_attributes(
     context: InputContext<'_>,
     patch: &Bytes,

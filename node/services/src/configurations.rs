@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use umbel_actors::{
-    LocalFleet,
+    LocalFleet, caller,
     tasks::{Next, Task, TaskHandle},
 };
 use umbel_cluster::meta::CatalogStore;
@@ -156,7 +156,8 @@ pub async fn record_reported_version(
         payload: update.to_string().into(),
         origin: shadow::Origin::Http,
     };
-    if let Err(error) = services.devices.shadow(id, request).await {
+    let write = Box::pin(services.devices.shadow(id, request));
+    if let Err(error) = caller::as_reporter(write).await {
         tracing::debug!(device = %id, %error, "cannot record the reported version");
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use serde_json::{Value, json};
-use umbel_actors::{DeviceView, Filter, Lists};
+use umbel_actors::{DeviceView, Filter, Lists, caller};
 use umbel_core::{
     ids::{DeviceId, ShadowName},
     lists::{Delivery, ListId, Source, Status},
@@ -277,13 +277,8 @@ pub(super) async fn write(
     list: &str,
     status: &Status,
 ) -> Result<(), Problem> {
-    update(
-        context,
-        id,
-        list,
-        json!({ "desired": null, "reported": status }),
-    )
-    .await
+    let state = json!({ "desired": null, "reported": status });
+    caller::as_reporter(Box::pin(update(context, id, list, state))).await
 }
 
 /// Prompts a device to sync. An MQTT device receives a delta. Returns `false` if the device has

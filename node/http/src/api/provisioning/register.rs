@@ -10,7 +10,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use umbel_actors::caller;
 use umbel_core::{
+    changes::{Author, AuthorKind},
     device::REGISTRATION,
     ids::{DeviceId, ShadowName},
     json::Json as Exact,
@@ -258,7 +260,17 @@ async fn report(context: &Context, device: &DeviceId, body: &[u8]) -> Result<(),
     if fields.is_empty() {
         return Ok(());
     }
-    shadows::report(context, device, shadow(REGISTRATION), fields).await
+
+    // The caller gets the device's certificate, so `reported_by: device` must accept this write.
+    let token = caller::author().filter(|author| author.kind == AuthorKind::App);
+    let author = token.unwrap_or_else(|| Author::new(AuthorKind::Device, device.as_str()));
+    let write = Box::pin(shadows::report(
+        context,
+        device,
+        shadow(REGISTRATION),
+        fields,
+    ));
+    caller::with_author(author.into_reporter(), write).await
 }
 
 fn shadow(name: &str) -> ShadowName {
