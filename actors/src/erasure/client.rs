@@ -87,6 +87,29 @@ impl FleetRouter {
         Box::pin(self.0.call(RecordErasure { device, cutoff })).await
     }
 
+    /// Finds the registered device whose profile accepts an unregistered ID as another spelling.
+    pub async fn device_spelled_as(&self, id: &DeviceId) -> Result<Option<DeviceId>, Refused> {
+        if self.device(id).await?.is_some() {
+            return Ok(None);
+        }
+
+        let profiles: Vec<_> = self.local().profiles().iter().cloned().collect();
+        for profile in profiles {
+            if let Ok(canonical) = profile.device_id(id.as_str())
+                && canonical != *id
+                && let Some(view) = self.device(&canonical).await?
+                && self
+                    .local()
+                    .profiles()
+                    .for_device(&view.record.attributes)
+                    .is_some_and(|assigned| assigned.name == profile.name)
+            {
+                return Ok(Some(canonical));
+            }
+        }
+        Ok(None)
+    }
+
     /// Commits a page of erasures from outside the log, with new numbers. Idempotent.
     pub async fn merge_erasures(&self, erasures: Vec<Erasure>) -> Result<(), Refused> {
         if erasures.is_empty() {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use umbel_core::{
+    changes::{Author, AuthorKind},
     events::{
         Attachment, Confidence, EventError, EventPart, FileId, Filter, Limits, MediaFile,
         MediaLocation, Outcome, Position, Replacement,
@@ -19,7 +20,8 @@ use super::rpc::{
     ReplaceAttachments,
 };
 use crate::{
-    Config, EventPage, EventStore, Written,
+    Config, EventPage, EventStore, Written, caller,
+    feed::{Delivery, Events, FleetEventKind},
     ports::Clock as _,
     tests::{Fixture, device, eventually, fast_config, wire_format::hex},
 };
@@ -425,4 +427,26 @@ async fn a_replacement_releases_the_old_file_and_applies_only_once() {
         replacements,
     });
     assert_eq!(hex(&request), "04040105010100010101690102000102030174");
+}
+
+#[tokio::test]
+async fn a_site_event_from_before_an_erasure_is_stored_but_not_announced() {
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
+    let cutoff = Timestamp::from_millis(120_000);
+    let erasure = world
+        .router
+        .record_erasure(&device("a"), cutoff)
+        .await
+        .unwrap();
+    world.router.clear_erased_device(erasure).await.unwrap();
+    let mut feed = Events::new(&world.router.local().common.feed, None);
+
+    let write = Box::pin(world.write("a", vec![part("old", 1), part("new", 3)]));
+    let written = caller::with_author(Author::new(AuthorKind::Site, "hq"), write).await;
+    assert_eq!(written.outcomes, [Outcome::Created; 2]);
+
+    let Delivery::Event(first) = feed.next().await else {
+        panic!("the feed has no event")
+    };
+    assert!(matches!(&first.kind, FleetEventKind::Event { id, .. } if id.as_str() == "new"));
 }

@@ -2,6 +2,7 @@
 
 use metrics::counter;
 use umbel_core::{
+    changes::AuthorKind,
     cluster::Release,
     device::Kind,
     events::{self, Event, EventPart, FileId, MediaFile, Outcome, Replacement, Usage},
@@ -16,6 +17,7 @@ use super::{
 };
 use crate::{
     caller,
+    erasure::marker::Marker,
     feed::FleetEventKind,
     metrics::{DEVICE_EVENTS, quota_exceeded},
     model::Refused,
@@ -32,6 +34,8 @@ pub(super) struct Writer<'a> {
     pub(super) batch: Batch<'a>,
     /// The old and new versions of uncommitted events.
     merged: Vec<(Option<Event>, Event)>,
+    /// Events before this time get no timeline entry.
+    erased_before: Option<Timestamp>,
 }
 
 impl<'a> Writer<'a> {
@@ -41,6 +45,7 @@ impl<'a> Writer<'a> {
             guard: shard.events.lock(shard).await?,
             batch: Batch::new(shard.rows()),
             merged: Vec::new(),
+            erased_before: None,
         })
     }
 
@@ -50,7 +55,11 @@ impl<'a> Writer<'a> {
         let common = &self.shard.common;
         let observers = common.feed.event_observers.read();
         for (before, after) in self.merged.drain(..) {
-            if let Some(name) = after.newly_set_kind(before.as_ref()) {
+            if let Some(name) = after.newly_set_kind(before.as_ref())
+                && self
+                    .erased_before
+                    .is_none_or(|cutoff| after.time() >= cutoff)
+            {
                 let id = after.merged.id.clone();
                 let name = name.to_owned();
                 let device = after.device.clone();
@@ -90,6 +99,11 @@ impl<'a> Writer<'a> {
             return Err(Refused::Overloaded);
         }
 
+        // A site's backlog must not refill an erased timeline.
+        if caller::author().is_some_and(|author| author.kind == AuthorKind::Site) {
+            self.erased_before = self.erasure_cutoff(device)?;
+        }
+
         let files = parts.iter().flat_map(EventPart::files);
         let files = files.map(|file| file.id).collect();
         let mut outcomes = Vec::with_capacity(parts.len());
@@ -107,6 +121,17 @@ impl<'a> Writer<'a> {
             outcomes,
             referenced,
         }))
+    }
+
+    /// This node's copy of the log can lag, and the marker can expire before the site syncs.
+    fn erasure_cutoff(&self, device: &DeviceId) -> Result<Option<Timestamp>, Refused> {
+        let marker = Marker::get(self.shard.rows(), device.as_str())?;
+        let erasures = &self.shard.common.erasures;
+        let logged = erasures
+            .read()
+            .latest(device.as_str())
+            .map(|erasure| erasure.cutoff);
+        Ok(logged.max(marker.map(|marker| marker.cutoff)))
     }
 
     fn merge(

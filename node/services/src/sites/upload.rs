@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, future::try_join_all, stream};
 use serde_json::{Value, json};
 use umbel_actors::{Refused, metrics::SITE_SKIPPED, sites::LinkedSite};
 use umbel_core::{
+    changes::{Author, AuthorKind},
     events::{Confidence, Data, Event, EventPart, Outcome},
     ids::{DeviceId, ShardId},
     sites::{Conflict, ConflictReason, ConflictingWrite, FieldConflict, SyncItem, SyncSide},
@@ -131,7 +132,11 @@ impl SiteService {
         }
 
         let parts = parts.into_iter().filter_map(sanitize_part).collect();
-        let written = router.event_store()?.write(&device, parts).await?;
+        let store = router.event_store()?;
+        let author = Author::new(AuthorKind::Site, site);
+        let written =
+            umbel_actors::caller::with_author(author, Box::pin(store.write(&device, parts)))
+                .await?;
         let outcomes = written.into_iter().flat_map(|written| written.outcomes);
         // One device that exceeds its storage limit must not block the events of the others.
         let rejected = outcomes

@@ -109,7 +109,11 @@ async fn fetch_erasure_note(client: &Client, args: &DeleteArgs, id: &str) -> Str
     } else {
         String::new()
     };
-    erasure_note(args.history, id, &sites)
+    let mut note = erasure_note(args.history, id, &sites);
+    if args.history {
+        note.push_str(&erase::sensors_note(client, id).await);
+    }
+    note
 }
 
 fn erasure_note(is_erased: bool, id: &str, sites: &str) -> String {

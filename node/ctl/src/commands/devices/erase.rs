@@ -1,6 +1,7 @@
 //! `umbel ctl device erase-history`.
 
 use serde_json::Value;
+use umbel_core::controllers::Mac;
 
 use super::path;
 use crate::commands::{
@@ -32,7 +33,39 @@ pub(super) async fn run(
     if device.is_err_and(|error| error.status() == 404) {
         output.stderr = format!("{id} is not a registered device: check the spelling\n");
     }
+    output.stderr.push_str(&sensors_note(client, id).await);
     Ok(output)
+}
+
+/// Returns a line for each sensor of an F2 controller. A sensor has its own ID and history.
+pub(super) async fn sensors_note(client: &Client, id: &str) -> String {
+    if Mac::parse(id).is_none() {
+        return String::new();
+    }
+    match client
+        .get(&["api", "v1", "devices", id, "wiring"], &[])
+        .await
+    {
+        Ok(wiring) => describe_sensors(&wiring),
+        Err(error) if error.status() == 404 => String::new(),
+        Err(error) => {
+            format!("cannot check for wired sensors, which keep their history: {error}\n")
+        },
+    }
+}
+
+fn describe_sensors(wiring: &Value) -> String {
+    items(wiring, "connectors")
+        .flat_map(|connector| items(connector, "pins"))
+        .filter_map(|pin| pin.pointer("/sensor/device")?.as_str())
+        .flat_map(|sensor| {
+            [
+                "a wired sensor keeps its readings: run `umbel ctl device erase-history ",
+                sensor,
+                "`\n",
+            ]
+        })
+        .collect()
 }
 
 pub(super) async fn status(
@@ -97,7 +130,7 @@ fn describe(erasure: &Value) -> String {
     format!(
         "the history of {} before {} is erased{place}; its purge from the history stores is {state}\n\
          the Raft logs and state files are {scrub}\n\
-         the audit log keeps its entries, without the shadow values\n{sites}",
+         the audit log keeps its entries, without the shadow values but with command parameters\n{sites}",
         field("device"),
         field("erased_before")
     )
@@ -107,7 +140,15 @@ fn describe(erasure: &Value) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::describe;
+    use super::{describe, describe_sensors};
+
+    #[test]
+    fn the_erasure_of_a_controller_names_its_wired_sensors() {
+        let pins = json!([{"sensor": null}, {"sensor": {"device": "f2-sensor-11"}}]);
+        let note = describe_sensors(&json!({"connectors": [{"pins": pins}]}));
+        assert_eq!(note.lines().count(), 1);
+        assert!(note.contains("erase-history f2-sensor-11`"));
+    }
 
     #[test]
     fn a_scrubbed_erasure_names_the_entries_that_remain() {

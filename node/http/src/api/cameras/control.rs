@@ -222,7 +222,7 @@ async fn send_command(
             .services
             .fleet
             .executions()?
-            .send_profile_command(&id, command, parameters, &principal.name)
+            .send_profile_command(&id, command, parameters, &principal.author())
             .await
     };
     let send_result = send_result

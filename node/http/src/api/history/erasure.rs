@@ -1,8 +1,13 @@
 //! Erasure of a device's history.
 
-use axum::{Extension, Json, extract::State, http::StatusCode};
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
 use serde::Serialize;
-use umbel_core::ids::DeviceId;
+use umbel_core::{ids::DeviceId, json::JsonObject};
 use umbel_services::{
     history::{ErasureAccess, ErasureStatus},
     time::Moment,
@@ -16,6 +21,7 @@ use crate::{
         input::{DevicePath, PathParams},
         openapi::problems::{DeviceErrors, WriteErrors},
     },
+    audit::Change,
     auth::AuthContext,
     problem::{Kind, Problem},
 };
@@ -56,6 +62,7 @@ impl HistoryErasure {
 /// the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
 /// all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
 /// Each linked site erases its data in its next exchange, if it runs release 0.4.
+/// Returns 409 for another spelling of a registered ID, such as a MAC address with colons. That device keeps its history.
 #[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}/history",
@@ -70,11 +77,19 @@ pub(super) async fn erase(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
-) -> Result<(StatusCode, Json<HistoryErasure>), Problem> {
+) -> Result<Response, Problem> {
     let access = authorize(&auth)?;
 
     let status = Box::pin(context.services.history.erasures.erase(access, &id)).await?;
-    Ok((StatusCode::ACCEPTED, Json(HistoryErasure::new(id, status))))
+    // Checked after the erasure, because a deleted device can have history under this exact ID.
+    if let Some(device) = Box::pin(context.services.fleet.device_spelled_as(&id)).await? {
+        let problem = Problem::new(Kind::Conflict).with_detail(format!(
+            "Umbel erased only the history under the unregistered ID `{id}`. The device is registered as `{device}`: repeat the erasure with that ID"
+        ));
+        let audit = Extension(Change::created(&JsonObject::default()));
+        return Ok((audit, problem).into_response());
+    }
+    Ok((StatusCode::ACCEPTED, Json(HistoryErasure::new(id, status))).into_response())
 }
 
 /// Get the state of the latest erasure of a device's history.
