@@ -5,17 +5,21 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 use umbel_core::{
+    changes::{Author, AuthorKind},
     ids::{ClientId, DeviceId, Name},
-    json::{Json, JsonObject},
+    json::JsonObject,
     profiles::{Profile, Published, RESTORE_ID_PREFIX},
     rollouts::execution::{
-        COMMAND_RETENTION, Code, Command, Delivery, Execution, Invocation, Rejection, Request,
-        Source,
+        COMMAND_RETENTION, Code, Execution, Invocation, Rejection, Request, Source, Status,
     },
 };
 
 use super::apply::{Job, MessageSource};
-use crate::{model::Refused, rollouts::client::Executions, router::FleetRouter};
+use crate::{
+    model::Refused,
+    rollouts::{ExecutionScope, Listing, client::Executions},
+    router::FleetRouter,
+};
 
 /// Maximum time that a command, and its caller, wait for the publish.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,41 +27,56 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time that a state restore waits for a device that announces itself before it subscribes.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn invoke(id: Name, command: Name, parameters: &JsonObject, author: &str) -> Request {
-    invoke_with_expiry(PUBLISH_TIMEOUT, id, command, parameters, author)
-}
-
-fn invoke_with_expiry(
-    expires_after: Duration,
-    id: Name,
-    command: Name,
-    parameters: &JsonObject,
-    author: &str,
-) -> Request {
-    let invocation = Invocation {
-        command: Command {
-            name: command,
-            payload: Json::Object(parameters.clone()).to_text().into(),
-            content_type: "application/json".to_owned(),
-            is_serial: false,
-        },
-        delivery: Delivery::UntilAnswered,
-        start_timeout: expires_after,
-        timeout: None,
-        sender: author.to_owned(),
-        annotations: String::new(),
-    };
+fn invoke(id: Name, command: Name, parameters: &JsonObject, component: &str) -> Request {
+    let author = Author::new(AuthorKind::System, component);
+    let invocation = Invocation::for_profile(command, parameters, PUBLISH_TIMEOUT, &author);
     Request::Invoke(id, Box::new(invocation))
 }
 
 impl Executions {
+    /// Finds a command that waits for the device's site, and will change the desired state there.
+    pub async fn pending_state_command(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Option<Execution>, Refused> {
+        let client = ClientId::from(device.clone());
+        for scope in [
+            ExecutionScope::CommandsOf(client.clone()),
+            ExecutionScope::RolloutsOf(client),
+        ] {
+            let mut listing = Listing {
+                scope,
+                statuses: vec![Status::Queued],
+                command: None,
+                device_query: None,
+                after: None,
+                limit: crate::PAGE_MAX,
+            };
+            loop {
+                let page = self.list(listing.clone()).await?;
+                let pending = page
+                    .executions
+                    .into_iter()
+                    .find(Execution::sets_state_at_site);
+                if pending.is_some() {
+                    return Ok(pending);
+                }
+                listing.after = page.next;
+                if listing.after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Sends a command of a device's profile. Returns when it is published, or is queued for the device's site.
     pub async fn send_profile_command(
         &self,
         device: &DeviceId,
         command: &str,
         parameters: &JsonObject,
-        author: &str,
+        author: &Author,
     ) -> Result<Result<(Published, Execution), Rejection>, Refused> {
         let router = &self.0;
         let client = ClientId::from(device.clone());
@@ -92,8 +111,8 @@ impl Executions {
             .record
             .remote_site()
             .map_or(PUBLISH_TIMEOUT, |_| COMMAND_RETENTION);
-        let mut request =
-            invoke_with_expiry(expires_after, id.clone(), command, parameters, author);
+        let invocation = Invocation::for_profile(command, parameters, expires_after, author);
+        let mut request = Request::Invoke(id.clone(), Box::new(invocation));
 
         let started_at = Instant::now();
         loop {
@@ -133,38 +152,43 @@ impl FleetRouter {
         self.read_shadow_section(device, "desired").await.map(Some)
     }
 
-    /// Sends the commands whose desired state differs from `before`. At a site, this delivers
-    /// commands issued in the cloud.
+    /// Sends the commands whose desired state differs from `before`, and returns the first rejection.
+    /// The cloud sends nothing to a site's device: the site calls this when it gets the shadow.
     pub async fn send_changed_commands(
         &self,
         device: &DeviceId,
         before: &JsonObject,
-    ) -> Result<(), Refused> {
-        let Some(profile) = self.profile_with_state(device).await? else {
-            return Ok(());
+        component: &str,
+    ) -> Result<Option<Rejection>, Refused> {
+        let view = self.device(device).await?;
+        let view = view.filter(|view| view.record.remote_site().is_none());
+        let profile = view.and_then(|view| {
+            self.local()
+                .profiles()
+                .for_device(&view.record.attributes)
+                .cloned()
+        });
+        let Some(profile) = profile else {
+            return Ok(None);
         };
 
         let desired = self.read_shadow_section(device, "desired").await?;
         let now = self.0.fleet.common.clock.shared().millis();
         let requests = profile.commands().filter_map(|(name, rule)| {
-            let stored = rule.stored_values(&desired);
-            let is_changed = !stored.is_empty() && stored != rule.stored_values(before);
-            let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{now:x}_{name}"))
-                .ok()
-                .filter(|_| is_changed)?;
-            Some(invoke(
-                id,
-                name.clone(),
-                &JsonObject::default(),
-                "$site-link",
-            ))
+            let arguments = rule.arguments_for_change(before, &desired)?;
+            let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{now:x}_{name}")).ok()?;
+            Some(invoke(id, name.clone(), &arguments, component))
         });
 
         let requests = requests.collect();
         send_all(&self.executions()?, &device.clone().into(), requests).await
     }
 
-    async fn profile_with_state(&self, device: &DeviceId) -> Result<Option<Arc<Profile>>, Refused> {
+    /// Returns the device's profile if one of its commands stores desired state.
+    pub async fn profile_with_state(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Option<Arc<Profile>>, Refused> {
         let view = self.device(device).await?;
         let profiles = self.local().profiles();
         let profile = view.and_then(|view| profiles.for_device(&view.record.attributes).cloned());
@@ -221,7 +245,7 @@ impl FleetRouter {
                 .any(|topic| outbox.would_miss_topic(&subscriber, topic))
         };
         if job.source != MessageSource::Device || !is_unsubscribed() {
-            return send_all(&executions, &client, requests).await;
+            return send_all(&executions, &client, requests).await.map(drop);
         }
 
         // Wait outside the device's queue: the device may not subscribe until this message is
@@ -243,11 +267,13 @@ async fn send_all(
     executions: &Executions,
     device: &ClientId,
     requests: Vec<Request>,
-) -> Result<(), Refused> {
+) -> Result<Option<Rejection>, Refused> {
+    let mut first_rejection = None;
     for request in requests {
         if let Err(rejection) = executions.request(device, request).await? {
             tracing::warn!(%device, why = rejection.message, "cannot restore the desired state");
+            first_rejection.get_or_insert(rejection);
         }
     }
-    Ok(())
+    Ok(first_rejection)
 }

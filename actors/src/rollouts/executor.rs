@@ -370,7 +370,9 @@ impl Executor<'_> {
             } else {
                 AuthorKind::Rollout
             };
-            let author = Author::new(kind, rollout.map_or("", |rollout| rollout.name.as_str()));
+            let author = state.tracker.sender(&key).unwrap_or_else(|| {
+                Author::new(kind, rollout.map_or("", |rollout| rollout.name.as_str()))
+            });
             state.running_effects.spawn(async move {
                 let outcome = caller::with_author(author, apply_effect(&fleet, &key, effect)).await;
                 (key, outcome)

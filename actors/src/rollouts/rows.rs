@@ -218,6 +218,13 @@ impl Store for Shard {
             .cloned()
     }
 
+    fn contract(&self, record: &DeviceRecord) -> Option<Arc<umbel_core::contracts::Contract>> {
+        self.common
+            .contracts
+            .load()
+            .get(record, &ShadowKind::Classic)
+    }
+
     fn is_unsynced(
         &self,
         device: &ClientId,

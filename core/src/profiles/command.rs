@@ -134,6 +134,39 @@ impl CommandRule {
         apply_merge_patch(&defaults.collect(), &self.stored_values(desired))
     }
 
+    /// Returns the defaults of the parameters that are stored in `before`, but not in `after`.
+    fn removed_defaults(&self, before: &JsonObject, after: &JsonObject) -> JsonObject {
+        let before = self.stored_values(before);
+        let after = self.stored_values(after);
+        let defaults = self.parameters.iter().filter_map(|parameter| {
+            let name = parameter.name.as_str();
+            let is_removed = before.get(name).is_some() && after.get(name).is_none();
+            let default = parameter.default.clone().filter(|_| is_removed)?;
+            Some((Arc::from(name), default))
+        });
+        defaults.collect()
+    }
+
+    /// Returns the arguments of the command that delivers a change of `desired`, or `None` if there
+    /// is nothing to send. If no stored value remains, the arguments store the defaults, because
+    /// `restore` skips a command without stored values.
+    pub fn arguments_for_change(
+        &self,
+        before: &JsonObject,
+        after: &JsonObject,
+    ) -> Option<JsonObject> {
+        let stored = self.stored_values(after);
+        let is_complete = self.complete(&JsonObject::default(), after).is_ok();
+        if !is_complete || stored == self.stored_values(before) {
+            return None;
+        }
+        if stored.is_empty() {
+            return Some(self.removed_defaults(before, after))
+                .filter(|defaults| !defaults.is_empty());
+        }
+        Some(JsonObject::default())
+    }
+
     /// Returns the merge patch that stores these parameters in `desired`, if the command stores
     /// any.
     pub(crate) fn patch(&self, arguments: &JsonObject) -> Option<JsonObject> {
@@ -169,6 +202,16 @@ impl CommandRule {
 }
 
 impl Profile {
+    /// Adds to `after` the default of each parameter that only `before` stores.
+    pub fn reset_removed(&self, before: &JsonObject, mut after: JsonObject) -> JsonObject {
+        for (_, rule) in self.commands() {
+            if let Some(patch) = rule.patch(&rule.removed_defaults(before, &after)) {
+                after = apply_merge_patch(&after, &patch);
+            }
+        }
+        after
+    }
+
     /// Finds a command. The error lists the available ones.
     pub fn find_command(&self, name: &str) -> Result<&CommandRule, String> {
         self.command(name).ok_or_else(|| {

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     cluster::Release,
     configurations::ConfigPlan,
+    contracts::Contract,
     device::DeviceRecord,
     ids::{ClientId, Name},
     message::{Command, Message},
@@ -51,6 +52,8 @@ pub trait Store {
     fn profile(&self, _record: &DeviceRecord) -> Option<Arc<Profile>> {
         None
     }
+    /// The contract of a device's classic shadow.
+    fn contract(&self, record: &DeviceRecord) -> Option<Arc<Contract>>;
     /// In the cloud: whether the device's linked site has yet to acknowledge its record or this shadow.
     fn is_unsynced(
         &self,

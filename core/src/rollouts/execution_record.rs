@@ -121,7 +121,7 @@ pub struct Invocation {
     /// The sender.
     #[serde(rename = "by")]
     pub sender: String,
-    /// Opaque JSON that is returned to the sender. May be empty.
+    /// Opaque JSON that is returned to the sender, or the result of [`Self::annotations_for`].
     pub annotations: String,
 }
 

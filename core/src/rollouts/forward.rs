@@ -9,6 +9,7 @@ use super::{
     batch::{Batch, ReadResult},
     execution_record::{Delivery, Details, Execution, Invocation, Task},
     execution_status::Status,
+    sender::ROLLOUT_PREFIX,
     site::SiteReport,
 };
 use crate::{device::DeviceRecord, ids::ClientId};
@@ -55,6 +56,11 @@ impl Execution {
     /// Whether its site has yet to confirm the command or its cancellation.
     pub fn awaits_site(&self) -> bool {
         self.site().is_some() && (!self.is_confirmed() || self.details.contains_key(CANCEL))
+    }
+
+    /// Whether this open command changes the desired state at a site.
+    pub fn sets_state_at_site(&self) -> bool {
+        self.site().is_some() && self.details.contains_key(DESIRED_STATE)
     }
 
     /// Whether the site may have the command.
@@ -134,7 +140,7 @@ impl Batch<'_> {
                     delivery: Delivery::UntilAnswered,
                     start_timeout,
                     timeout,
-                    sender: format!("rollout {}", execution.name),
+                    sender: format!("{ROLLOUT_PREFIX}{}", execution.name),
                     annotations: String::new(),
                 })
             });

@@ -345,7 +345,7 @@ impl Batch<'_> {
     pub fn record_effect_outcome(
         &mut self,
         key: &Key,
-        outcome: EffectOutcome,
+        mut outcome: EffectOutcome,
     ) -> Result<(), RowReadError> {
         let status_at_request = self.tracker.effects_in_flight.remove(key);
         let open_execution = self.tracker.open_executions.get(key);
@@ -357,6 +357,9 @@ impl Batch<'_> {
             return self.reconcile(key);
         };
 
+        if outcome == EffectOutcome::Done {
+            outcome = self.send_stored_change(&execution)?;
+        }
         match outcome {
             EffectOutcome::Done | EffectOutcome::Refused(_) if execution.is_job_in(None) => {
                 self.finish_recording(&mut execution, &outcome);

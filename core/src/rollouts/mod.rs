@@ -35,6 +35,7 @@ mod rate;
 mod reconcile;
 mod request;
 mod schedule;
+mod sender;
 mod serve;
 mod site;
 mod site_jobs;

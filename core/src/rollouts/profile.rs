@@ -11,19 +11,22 @@ use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    batch::{Batch, ReadResult},
+    batch::{Batch, ReadResult, RowReadError},
     commands,
-    execution_record::Execution,
+    definition::Action,
+    execution_record::{Execution, Invocation},
     execution_status::Status,
     forward::DESIRED_STATE,
-    goal::desired_update,
+    goal::{EffectOutcome, desired_update},
     request::RequestId,
+    serve::ServeError,
 };
 use crate::{
+    changes::{Author, AuthorKind},
     device::{ConfigShadow, DeviceRecord, Presence, Reason, RelayState},
-    ids::ClientId,
-    json::{Json, JsonObject, members},
-    message::{Command, Message},
+    ids::{ClientId, Name},
+    json::{Json, JsonObject, apply_merge_patch, members},
+    message::{COMMAND_RETENTION, Command, Message},
     profiles::{CommandResponse, CommandRule, Profile, Published, RESTORE_ID_PREFIX},
     topic::ShadowKind,
 };
@@ -98,6 +101,9 @@ impl Batch<'_> {
                 profile.check_addressable(&device, &record)?;
                 let arguments = rule.check(&parameters(command)?)?;
                 let all_arguments = rule.complete(&arguments, &desired)?;
+                if let Some(patch) = rule.patch(&all_arguments) {
+                    self.check_schema(&record, &desired, &patch)?;
+                }
 
                 let id = request_id(execution);
                 let now = self.context.now;
@@ -115,6 +121,94 @@ impl Batch<'_> {
                 })
             });
         Ok(rendered)
+    }
+
+    /// Validates all values that the device gets. The shadow never sees the profile's defaults.
+    fn check_schema(
+        &self,
+        record: &DeviceRecord,
+        desired: &JsonObject,
+        patch: &JsonObject,
+    ) -> Result<(), String> {
+        let contract = self.context.store.contract(record);
+        let violation = contract
+            .filter(|contract| !contract.only_warns)
+            .and_then(|contract| {
+                contract.validate(desired.clone(), apply_merge_patch(desired, patch), false)
+            });
+        violation.map_or(Ok(()), |violation| {
+            Err(format!(
+                "`{}` violates the schema of the device type: {}. Pass a valid value: an omitted parameter takes the profile's default",
+                violation.pointer, violation.detail
+            ))
+        })
+    }
+
+    /// Sends the commands whose state a shadow rollout or its rollback has just stored, because a
+    /// device with a profile reads no deltas. A site does this itself when it gets the shadow.
+    pub(super) fn send_stored_change(
+        &mut self,
+        execution: &Execution,
+    ) -> ReadResult<EffectOutcome> {
+        let store = self.context.store;
+        let device = &execution.key.device;
+        let action = self
+            .rollout(&execution.key)
+            .map(|rollout| &rollout.definition.action);
+        let Some(Action::Shadow(ShadowKind::Classic, patch)) = action else {
+            return Ok(EffectOutcome::Done);
+        };
+        let record = store
+            .record(device)?
+            .filter(|record| record.remote_site().is_none());
+        let Some(profile) = record.as_deref().and_then(|record| store.profile(record)) else {
+            return Ok(EffectOutcome::Done);
+        };
+
+        let desired =
+            ConfigShadow::from_shadow(&store.shadow(device, &ShadowKind::Classic)?).desired;
+        let before = if execution.status == Status::Reverting {
+            apply_merge_patch(&desired, patch)
+        } else {
+            let undo = execution
+                .baseline
+                .as_deref()
+                .and_then(|text| members(text).ok());
+            apply_merge_patch(&desired, &undo.unwrap_or_default())
+        };
+
+        let author = Author::new(AuthorKind::Rollout, execution.name.as_str());
+        for (name, rule) in profile.commands() {
+            // The device may have left a state that was already desired.
+            let is_requested =
+                execution.status == Status::Queued && !rule.stored_values(patch).is_empty();
+            let arguments = rule.arguments_for_change(&before, &desired);
+            let Some(arguments) = arguments.or_else(|| is_requested.then(JsonObject::default))
+            else {
+                continue;
+            };
+            // `restore` delivers the state later. A queued message would outlast a withdrawal.
+            if arguments.is_empty() && !rule.is_queued && is_known_offline(record.as_deref()) {
+                continue;
+            }
+
+            let seed = format!("{}/{}/{name}", request_id(execution), execution.version);
+            let id = format!("{RESTORE_ID_PREFIX}{:x}", xxh3_128(seed.as_bytes()));
+            let id = Name::parse(&id).expect("the prefix and hex digits are a valid name");
+            let invocation =
+                Invocation::for_profile(name.clone(), &arguments, COMMAND_RETENTION, &author);
+            match self.invoke(device, id, Box::new(invocation)) {
+                Ok(_) => {},
+                Err(ServeError::Unreadable) => return Err(RowReadError),
+                Err(ServeError::Rejected(rejection)) => {
+                    return Ok(EffectOutcome::Refused(format!(
+                        "the state is stored, but the command `{name}` failed: {}",
+                        rejection.message
+                    )));
+                },
+            }
+        }
+        Ok(EffectOutcome::Done)
     }
 
     /// Validates a command that a site will send, and records its topic and payload.

@@ -18,7 +18,7 @@ const COMMAND_BYTES_MAX: usize = 8 << 20;
 /// Maximum jobs in a pending-jobs response.
 const PENDING_MAX: usize = 100;
 
-enum ServeError {
+pub(super) enum ServeError {
     Rejected(Rejection),
     Unreadable,
 }
@@ -301,7 +301,12 @@ impl Batch<'_> {
         Ok(execution)
     }
 
-    fn invoke(&mut self, device: &ClientId, id: Name, invocation: Box<Invocation>) -> ServeResult {
+    pub(super) fn invoke(
+        &mut self,
+        device: &ClientId,
+        id: Name,
+        invocation: Box<Invocation>,
+    ) -> ServeResult {
         commands::check(device, &id, &invocation)?;
 
         let key = Key {

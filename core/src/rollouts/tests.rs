@@ -52,6 +52,7 @@ struct Rows {
     oldest_release: Option<Release>,
     certificates: Vec<String>,
     profile: Option<Arc<crate::profiles::Profile>>,
+    contract: Option<Arc<crate::contracts::Contract>>,
 }
 
 impl Store for Rows {
@@ -100,6 +101,10 @@ impl Store for Rows {
 
     fn profile(&self, _: &DeviceRecord) -> Option<Arc<crate::profiles::Profile>> {
         self.profile.clone()
+    }
+
+    fn contract(&self, _: &DeviceRecord) -> Option<Arc<crate::contracts::Contract>> {
+        self.contract.clone()
     }
 
     fn oldest_release(&self) -> Release {

@@ -143,12 +143,48 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
             .contains("PRIVACY")
     );
 
+    assert_eq!(pair.shadow("CAM1")["desired"]["mode"], "PRIVACY");
+    let revert = |node: &Member| {
+        let versions = get(node, "devices/CAM1/shadows/$classic/versions");
+        let mut items = versions["items"].as_array().unwrap().iter();
+        let target = items
+            .find(|item| item["desired"]["mode"] == "PRIVACY")
+            .unwrap();
+        assert_ne!(target["author"]["kind"], "rollout");
+        let body = json!({"version": target["version"]}).to_string();
+        let path = "/api/v1/devices/CAM1/shadows/$classic/revert";
+        node.http(
+            "POST",
+            path,
+            &[("content-type", "application/json")],
+            body.as_bytes(),
+        )
+        .unwrap()
+    };
+
     pair.line.cut();
     let armed = set(cloud, "armed");
+    assert_eq!(revert(cloud).status, 409);
     assert_eq!(set(site, "livestreamonly")["pending_site"], Value::Null);
     pair.line.restore();
     assert_eq!(ends(&armed), "skipped");
     assert_eq!(pair.shadow("CAM1")["desired"]["mode"], "LIVESTREAMONLY");
+
+    assert_eq!(revert(site).status, 200);
+    for expected in ["LIVESTREAMONLY", "PRIVACY"] {
+        assert!(
+            camera
+                .message(TEST_TIMEOUT)
+                .unwrap()
+                .payload
+                .contains(expected)
+        );
+    }
+
+    let erasure = site
+        .http("DELETE", "/api/v1/devices/cam1/history", &[], b"")
+        .unwrap();
+    assert!(erasure.text().contains("registered as `CAM1`"));
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::{
+    changes::{Author, AuthorKind},
+    contracts::Contract,
     device::{Presence, Reason},
     profiles::{CommandResponse, Profile},
 };
@@ -10,6 +12,8 @@ const SPEC: &str = r#"{"commands": {
     "open": {"topic": "x/{device}/in/open", "payload": {}, "answer": "door", "timeout": "1m"},
     "beep": {"topic": "x/{device}/in/beep", "payload": {}},
     "later": {"topic": "x/{device}/in/later", "payload": {}, "queue": true},
+    "tune": {"topic": "x/{device}/in/tune", "desired": "settings", "payload": "{parameters}", "parameters": {
+        "audio": {"type": "boolean", "default": true}, "volume": {"type": "integer", "default": 5}}},
     "set": {"topic": "x/{device}/in/set", "desired": true, "payload": "{parameters}", "parameters": {"n": {"type": "integer"}}}
 }}"#;
 
@@ -178,5 +182,69 @@ fn a_relayed_device_gets_commands_unless_offline_was_announced() {
         record.attributes.relay_state =
             serde_json::from_value(json!({"announced": announced})).unwrap();
         assert_eq!(world.send_command("a", "open", &json!({})), Ok(status));
+    }
+}
+
+#[test]
+fn a_shadow_rollout_and_the_rollback_of_a_first_value_reach_the_device() {
+    let mut world = Fixture::with_profile();
+    let action = json!({"shadow": {"desired": {"settings": {"audio": false}}}});
+    let message = |audio: bool| ("tune".to_owned(), json!({"audio": audio, "volume": 5}));
+    world.start("r", &json!({"action": action}));
+    world.apply_effects();
+    assert_eq!(world.published, [message(false)]);
+
+    world.defined.control(RolloutOperation::RollBack).unwrap();
+    world.advance(Duration::ZERO);
+    world.apply_effects();
+    assert_eq!(world.published, [message(false), message(true)]);
+}
+
+#[test]
+fn a_revert_stores_the_default_of_a_removed_parameter() {
+    let profile = Fixture::with_profile().rows.profile.unwrap();
+    let parse = |text: &str| crate::json::members(text).unwrap();
+    let before = parse(r#"{"n": 1, "settings": {"audio": false}}"#);
+    assert_eq!(
+        profile.reset_removed(&before, parse("{}")),
+        parse(r#"{"settings": {"audio": true}}"#)
+    );
+}
+
+#[test]
+fn the_schema_applies_to_the_defaults_of_a_command() {
+    let schema = r#"{"properties": {"settings": {"properties": {"audio": {"const": false}}}}}"#;
+    for only_warns in [false, true] {
+        let mut world = Fixture::with_profile();
+        world.rows.contract = Some(Arc::new(Contract {
+            schema: Some(crate::json::Json::Object(
+                crate::json::members(schema).unwrap(),
+            )),
+            only_warns,
+            ..Contract::default()
+        }));
+        let result = world.send_command("a", "tune", &json!({"volume": 1}));
+        assert_eq!(
+            result.is_err_and(|error| error.contains("/settings/audio")),
+            !only_warns
+        );
+        assert_eq!(
+            world.send_command("b", "tune", &json!({"audio": false})),
+            Ok(Status::Queued)
+        );
+    }
+}
+
+#[test]
+fn the_sender_of_a_command_is_the_author_of_its_state() {
+    for kind in [AuthorKind::User, AuthorKind::App, AuthorKind::Rollout] {
+        let mut world = Fixture::with_profile();
+        let author = Author::new(kind, "anna");
+        let parameters = crate::json::members(r#"{"n": 1}"#).unwrap();
+        let invocation = Invocation::for_profile(name("set"), &parameters, MINUTE, &author);
+        world
+            .request(Request::Invoke(name("a"), Box::new(invocation)))
+            .unwrap();
+        assert_eq!(world.tracker.sender(&world.effects[0].0), Some(author));
     }
 }

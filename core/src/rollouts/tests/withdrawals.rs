@@ -5,7 +5,7 @@ use crate::{shadow, topic};
 
 impl Fixture {
     /// Applies the pending shadow updates, as the device's actor does.
-    fn apply_effects(&mut self) {
+    pub(super) fn apply_effects(&mut self) {
         while let Some((key, effect)) = self.effects.pop() {
             let Effect::Shadow(kind, payload) = effect else {
                 panic!("not a shadow update")

@@ -284,8 +284,10 @@ impl SiteService {
 
         let router = &self.certificates.router;
         let mut command_state = None;
+        // The deletion of a shadow must not reset the device to its defaults.
         if let (SyncSide::Site, SyncItem::Shadow(device, ShadowKind::Classic)) =
             (linked_site.side, &item)
+            && incoming.replica.exists()
         {
             command_state = router.desired_command_state(device).await?;
         }
@@ -303,7 +305,9 @@ impl SiteService {
             },
             (SyncItem::Shadow(device, _), _) => {
                 if let Some(before) = command_state {
-                    router.send_changed_commands(&device, &before).await?;
+                    router
+                        .send_changed_commands(&device, &before, "$site-link")
+                        .await?;
                 }
             },
             (_, _) => {},

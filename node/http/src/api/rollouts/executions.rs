@@ -118,7 +118,7 @@ pub(super) async fn send(
         start_timeout: parse_time_limit("expires", request.expires.as_deref())?,
         timeout: Some(parse_time_limit("timeout", request.timeout.as_deref())?),
         sender: principal.name.to_string(),
-        annotations: String::new(),
+        annotations: Invocation::annotations_for(&principal.author()),
     };
 
     let location = [(

@@ -13,7 +13,7 @@ use umbel_core::{
     changes::history::{History, Progress, Revision, field_changes},
     configurations::VERSION,
     json::{self, JsonObject, difference},
-    shadow::{Origin, Request, Verb},
+    shadow::{Origin, Request, ShadowKind, Verb},
 };
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
@@ -224,6 +224,7 @@ pub(super) async fn delete(
 /// Restore an earlier desired state.
 ///
 /// Replaces `desired` in a new version, and keeps `reported`. Creates the shadow again if it was deleted.
+/// A device with a profile gets the commands whose state changes, and a removed parameter takes its default.
 #[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/shadows/{name}/revert",
@@ -250,7 +251,7 @@ pub(super) async fn revert(
     reject_device(&auth)?;
     let conditions = Preconditions::read(&headers)?;
     let ShadowRevert { version } = body::parse_body(&headers, &body)?;
-    let target_state = find_state(load(&context, &path, &scope).await?, version)?;
+    let mut target_state = find_state(load(&context, &path, &scope).await?, version)?;
     let current = read(&context, &path).await?;
     let current_version = current.as_ref().map(|current| current.version);
     conditions.check(current_version)?;
@@ -261,6 +262,17 @@ pub(super) async fn revert(
         .and_then(|before| before.get("desired")?.as_object());
     let desired = desired.cloned().unwrap_or_default();
     reject_configuration(&context, &path, &desired).await?;
+
+    let profile = if path.shadow() == ShadowKind::Classic {
+        context.services.fleet.profile_with_state(&path.id).await?
+    } else {
+        None
+    };
+    if let Some(profile) = &profile {
+        Box::pin(reject_pending_command(&context, &path)).await?;
+        target_state = profile.reset_removed(&desired, target_state);
+    }
+
     let audit = Change::patched(
         before.as_ref(),
         &as_state(difference(&desired, &target_state)),
@@ -282,6 +294,11 @@ pub(super) async fn revert(
     };
     let reply = context.services.devices.shadow(&path.id, request).await?;
     let WriteReply { version, warning } = decode_reply(reply, &path)?;
+    if profile.is_some()
+        && let Err(problem) = Box::pin(send_commands(&context, &path, &desired)).await
+    {
+        return Ok((Extension(audit), problem).into_response());
+    }
 
     let reverted = ShadowReverted {
         device: path.id.into(),
@@ -292,6 +309,39 @@ pub(super) async fn revert(
     };
     let tag = [(header::ETAG, etag::for_version(version))];
     Ok((Extension(audit), tag, Json(reverted)).into_response())
+}
+
+/// The command is not in the history yet, and would overwrite the restored state.
+async fn reject_pending_command(context: &Context, path: &ShadowPath) -> Result<(), Problem> {
+    let executions = context.services.fleet.executions()?;
+    let Some(command) = executions.pending_state_command(&path.id).await? else {
+        return Ok(());
+    };
+    Err(Problem::new(Kind::Conflict).with_detail(format!(
+        "cannot revert the shadow, because the command `{}` waits for the site `{}` and would overwrite it: cancel the command, or retry after the next sync",
+        command.name,
+        command.site().unwrap_or_default()
+    )))
+}
+
+/// A device with a profile reads no deltas.
+async fn send_commands(
+    context: &Context,
+    path: &ShadowPath,
+    before: &JsonObject,
+) -> Result<(), Problem> {
+    let fleet = &context.services.fleet;
+    let reason = match fleet
+        .send_changed_commands(&path.id, before, "$revert")
+        .await
+    {
+        Ok(None) => return Ok(()),
+        Ok(Some(rejection)) => rejection.message,
+        Err(error) => error.to_string(),
+    };
+    Err(Problem::new(Kind::Conflict).with_detail(format!(
+        "the desired state is restored, but Umbel cannot send it to the device: {reason}. Send it with `umbel ctl command send`"
+    )))
 }
 
 /// A device has no scope, so its current holder would see the values of a previous customer.
