@@ -559,3 +559,49 @@ fn the_simulator_needs_only_a_node() {
         );
     }
 }
+
+#[test]
+#[ignore = "system: needs curl"]
+fn a_token_gains_no_access_through_an_alias_or_a_list_sync() {
+    let site = Site::start();
+    let contract =
+        "kind: type\nname: box\nspec: {shadows: {enrollment-faces: {reported_by: device}}}";
+    site.shell(&format!(
+        "echo '{contract}' | $UMBEL ctl apply -f -; $UMBEL ctl profile apply hive-cam"
+    ));
+    let auth_header = |arguments: &str| {
+        let token = site.shell(&format!("$UMBEL token create {arguments}"));
+        format!("-H 'Authorization: Bearer {}'", token.trim())
+    };
+    let admin = auth_header("all --role admin");
+    let scoped = auth_header("y --role operator --devices site:y");
+    site.shell("$UMBEL ctl apply -f fleet.yaml");
+    let reader = auth_header("b --role box");
+
+    let camera = |place: &str| json!({"type": "hive-cam", "site": place});
+    for (id, place) in [("CAM1", "x"), ("cam1", "y"), ("CAM2", "y"), ("cam2", "y")] {
+        site.local_request("PUT", &format!("devices/{id}"), &camera(place));
+    }
+    let scoped_put = format!("{scoped} -X PUT");
+    let reboot = json!({"name": "reboot"});
+    for (credentials, path, body, expected) in [
+        (&admin, "cam1/commands", &reboot, 201),
+        (&scoped, "cam2/commands", &reboot, 201),
+        (&scoped, "cam1/commands", &reboot, 403),
+        (&scoped, "cam1/shadows/$classic/revert", &json!({}), 403),
+        (&scoped_put, "Cam1", &camera("y"), 403),
+        (&scoped_put, "cam3", &camera("y"), 201),
+    ] {
+        let path = format!("/api/v1/devices/{path}");
+        let (status, response) = site.https_request(credentials, &path, Some(body));
+        assert_eq!(status, expected, "{path}: {response}");
+    }
+
+    site.local_request("PUT", "devices/b", &json!({"type": "box", "site": "y"}));
+    let sync = "/api/v1/enrollments/sync?device_id=b";
+    let shadow = "/api/v1/devices/b/shadows/enrollment-faces";
+    for (credentials, expected) in [(&reader, 404), (&admin, 200)] {
+        site.https_request(credentials, sync, None);
+        assert_eq!(site.https_request(&admin, shadow, None).0, expected);
+    }
+}

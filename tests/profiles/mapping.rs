@@ -226,6 +226,7 @@ fn shipped_profiles_apply_on_every_node_of_a_cluster() {
             &json!("hive-cam"),
         );
     }
+    rejected_restore(&cluster);
     cameras(&cluster);
     controller(&cluster);
     script_only_controller(&cluster);
@@ -428,4 +429,50 @@ fn script_only_controller(cluster: &Cluster) {
     let record = get(api, &format!("devices/{MAC}"));
     assert_eq!(record["type"], "f2");
     assert_ne!(record["state"], "online");
+}
+
+fn rejected_restore(cluster: &Cluster) {
+    let api = cluster.node(0).listener_address("http");
+    let write = |method: &str, path: &str, content_type: &str, body: Value| {
+        let headers = [("content-type", content_type)];
+        let path = format!("/api/v1/{path}");
+        let response = request(api, method, &path, &headers, body.to_string().as_bytes()).unwrap();
+        assert!(response.status < 300, "{}", response.text());
+    };
+    let settings = json!({"properties": {"cameraAudio": {"const": false}}});
+    let spec =
+        json!({"shadows": {"$classic": {"desired": {"properties": {"settings": settings}}}}});
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("type.yaml");
+    fs::write(&file, format!("kind: type\nname: muted\nspec: {spec}")).unwrap();
+    assert_eq!(
+        ctl(api, &format!("apply -f {}", file.display())).code,
+        Some(0)
+    );
+
+    let record = json!({"type": "muted", "attributes": {"profile": "hive-cam"}});
+    write("PUT", "devices/CAM9", "application/json", record);
+    let state = json!({"desired": {"settings": {"volume": "LOW"}}});
+    write(
+        "PATCH",
+        "devices/CAM9/shadows/$classic",
+        "application/merge-patch+json",
+        state,
+    );
+    eventually("the shard owner applies the schema", || {
+        let result = ctl(api, "command CAM9 settings volume=LOW");
+        (result.code != Some(0)).then_some(())
+    });
+
+    let session = cluster_session(cluster, "camera_client", "CAM9");
+    let mut camera = open(session, cluster.node(1).listener_address("mqtts"));
+    assert_eq!(camera.subscribe("prod/honeycomb/CAM9/#", 1), 1);
+    let topic = "prod/device/connection/hive-cam/CAM9";
+    assert_eq!(camera.publish(topic, r#"{"status":"connected"}"#), 0);
+    for path in ["devices/CAM9", "stream-status"] {
+        eventually(format!("{path} shows the rejection"), || {
+            let text = get(api, path).to_string();
+            text.contains("cannot send the desired state").then_some(())
+        });
+    }
 }

@@ -12,6 +12,7 @@ use umbel_core::{
     rollouts::execution::{
         COMMAND_RETENTION, Code, Execution, Invocation, Rejection, Request, Source, Status,
     },
+    streams::Failure,
 };
 
 use super::apply::{Job, MessageSource};
@@ -181,7 +182,13 @@ impl FleetRouter {
         });
 
         let requests = requests.collect();
-        send_all(&self.executions()?, &device.clone().into(), requests).await
+        send_all(
+            &self.executions()?,
+            &profile,
+            &device.clone().into(),
+            requests,
+        )
+        .await
     }
 
     /// Returns the device's profile if one of its commands stores desired state.
@@ -245,33 +252,52 @@ impl FleetRouter {
                 .any(|topic| outbox.would_miss_topic(&subscriber, topic))
         };
         if job.source != MessageSource::Device || !is_unsubscribed() {
-            return send_all(&executions, &client, requests).await.map(drop);
+            return send_all(&executions, &job.profile, &client, requests)
+                .await
+                .map(drop);
         }
 
         // Wait outside the device's queue: the device may not subscribe until this message is
         // acknowledged.
+        let profile = Arc::clone(&job.profile);
         tokio::spawn(async move {
             let started_at = Instant::now();
             while is_unsubscribed() && started_at.elapsed() < SUBSCRIBE_TIMEOUT {
                 sleep(POLL_INTERVAL * 5).await;
             }
-            if let Err(error) = send_all(&executions, &client, requests).await {
-                tracing::warn!(device = %client, %error, "cannot restore the desired state");
+            if let Err(error) = send_all(&executions, &profile, &client, requests).await {
+                executions
+                    .0
+                    .record_unsent_state(&profile, &client, &error.to_string());
             }
         });
         Ok(())
+    }
+
+    /// Counts a failure of the profile, and sets the device's last error. A rejected command leaves no execution.
+    fn record_unsent_state(&self, profile: &Profile, device: &ClientId, detail: &str) {
+        tracing::warn!(%device, why = detail, "cannot restore the desired state");
+        let reason = format!("cannot send the desired state to `{device}`: {detail}");
+        self.record_error(device, reason.clone());
+
+        let common = &self.0.fleet.common;
+        let failure = Failure::new(common.clock.shared(), reason);
+        common.streams.record_failure(&profile.stream.name, failure);
     }
 }
 
 async fn send_all(
     executions: &Executions,
+    profile: &Profile,
     device: &ClientId,
     requests: Vec<Request>,
 ) -> Result<Option<Rejection>, Refused> {
     let mut first_rejection = None;
     for request in requests {
         if let Err(rejection) = executions.request(device, request).await? {
-            tracing::warn!(%device, why = rejection.message, "cannot restore the desired state");
+            executions
+                .0
+                .record_unsent_state(profile, device, &rejection.message);
             first_rejection.get_or_insert(rejection);
         }
     }

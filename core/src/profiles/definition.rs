@@ -49,20 +49,12 @@ pub struct RelayOptions {
 }
 
 impl Profile {
-    /// Rejects an alias or an invented name with a `/`, whose commands could reach the topics of another device.
+    /// Rejects an invented name with a `/`, whose commands could reach the topics of another device.
     pub(crate) fn check_addressable(
         &self,
         device: &DeviceId,
         record: &DeviceRecord,
     ) -> Result<(), String> {
-        if let Ok(owner) = self.naming_rule.topic_owner(device)
-            && owner != *device
-        {
-            return Err(format!(
-                "the topics of `{device}` belong to the device `{owner}`: send the command to that ID"
-            ));
-        }
-
         let name = self.naming_rule.unescaped(device).unwrap_or_default();
 
         let spans_levels = |rule: &MessageRule| {

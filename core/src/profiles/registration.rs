@@ -1,4 +1,4 @@
-//! Rejects registry entries that a profile's devices could not use.
+//! Compares registry IDs with the IDs that a profile assigns.
 
 use super::{Profile, Profiles};
 use crate::{
@@ -20,19 +20,11 @@ impl Profile {
 }
 
 impl Profiles {
-    /// Rejects a new device that would authenticate with another spelling of this ID.
-    /// Other IDs stay valid, because such a device can use the standard topics.
-    pub fn check_new_device(
-        &self,
-        device: &DeviceId,
-        attributes: &Attributes,
-    ) -> Result<(), String> {
-        let profile = self.for_device(attributes).filter(|profile| {
-            profile.certificate.is_some()
-                && device.as_str().starts_with(&profile.naming_rule.prefix)
-                && profile.naming_rule.intended_id(device).is_ok()
-        });
-        profile.map_or(Ok(()), |profile| profile.check_id(device))
+    /// Returns the other device that receives the commands to this ID, if the ID is an alias.
+    pub fn alias_target(&self, device: &DeviceId, attributes: &Attributes) -> Option<DeviceId> {
+        let profile = self.for_device(attributes)?;
+        let owner = profile.naming_rule.topic_owner(device).ok()?;
+        (owner != *device && !profile.commands.is_empty()).then_some(owner)
     }
 
     /// Rejects a CSV row that assigns a profile to an ID that it cannot produce, or that replaces a
@@ -102,7 +94,6 @@ mod tests {
             let id = device(id);
             let error = profiles.check_import(&id, &empty, &next).unwrap_err();
             assert!(error.contains(correct), "{error}");
-            assert_eq!(profiles.check_new_device(&id, &next), Err(error));
 
             assert_eq!(profiles.check_import(&id, &next, &next), Ok(()));
             assert_eq!(
@@ -113,12 +104,30 @@ mod tests {
     }
 
     #[test]
-    fn only_an_import_rejects_an_unrelated_id() {
+    fn an_alias_resolves_to_the_device_that_gets_its_commands() {
+        let profiles = profiles();
+        for (device_type, id, target) in [
+            ("f2", MAC, None),
+            ("f2", "02:00:5e:10:00:a1", Some(MAC)),
+            ("f2", "02005E1000A1", Some(MAC)),
+            ("f2", "door-7", None),
+            ("hive-cam", "cam1", Some("CAM1")),
+            ("zigbee2mqtt", "plug", Some("zb-plug")),
+        ] {
+            let next = attributes(&json!({"type": device_type}));
+            assert_eq!(
+                profiles.alias_target(&device(id), &next),
+                target.map(device)
+            );
+        }
+    }
+
+    #[test]
+    fn an_import_rejects_an_unrelated_id() {
         let profiles = profiles();
         for device_type in ["f2", "zigbee2mqtt"] {
             let next = attributes(&json!({"type": device_type}));
             let id = device("door-7");
-            assert_eq!(profiles.check_new_device(&id, &next), Ok(()));
             profiles
                 .check_import(&id, &Attributes::default(), &next)
                 .unwrap_err();

@@ -273,22 +273,3 @@ fn a_name_with_a_slash_is_addressable_only_if_a_relay_has_reported_it() {
     assert!(!is_addressable("zigbee2mqtt", "zb-a:2Fb", &device));
     assert!(is_addressable("zigbee2mqtt", "zb-a", &device));
 }
-
-#[test]
-fn an_alias_of_another_device_is_not_addressable() {
-    let mut device = Fixture::new("d");
-    device.relay("hub", 1, ACTIVITY);
-    for (profile, id, is_addressable) in [
-        ("f2", "02005e100aa1", true),
-        ("f2", "02:00:5e:10:0a:a1", false),
-        ("f2", "02005E100AA1", false),
-        ("f2", "door-7", true),
-        ("hive-cam", "cam1", false),
-        ("tasmota", "plug", false),
-    ] {
-        let profile = crate::profiles::Profile::shipped(profile).unwrap();
-        let id = ClientId::parse(id).unwrap().as_device().unwrap();
-        let result = profile.check_addressable(&id, device.record());
-        assert_eq!(result.is_ok(), is_addressable, "{id}");
-    }
-}

@@ -99,7 +99,7 @@ pub(super) async fn authorize_request(
                 let scope = auth.require_scope(area, verb)?;
                 if let AccessScope::Devices(devices) = &scope {
                     let may_be_new = matches!(policy.permission, Permission::DeviceOrNew(..));
-                    require_in_scope(services.as_ref(), devices, id, may_be_new).await?;
+                    require_in_scope(services.as_ref(), devices, id, verb, may_be_new).await?;
                 }
                 scope
             }

@@ -145,7 +145,7 @@ impl DataPlane {
         let (area, verb) = equivalent_permission(action).ok_or_else(forbidden)?;
         if let AccessScope::Devices(scope) = principal.require(area, verb)?.0 {
             require(action != Action::ListRetainedMessages)?;
-            require_in_scope(&self.services, &scope, resource, false).await?;
+            require_in_scope(&self.services, &scope, resource, verb, false).await?;
         }
         Ok(())
     }

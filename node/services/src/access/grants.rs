@@ -5,7 +5,7 @@ use umbel_actors::{
     rollouts::{ExecutionScope, Listing},
 };
 use umbel_core::{
-    access::{AccessScope, Area, Permissions, Verb},
+    access::{AccessScope, Area, Permissions, Selector, Verb},
     catalog::Kind as Resource,
     certificates::{self, Certificate},
     device::{Attributes, DeviceRecord, Kind as Client},
@@ -18,7 +18,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::FleetScope;
+use super::{FleetScope, Scope, scope::query_subject};
 use crate::{
     Services,
     error::{Kind, ServiceError},
@@ -61,6 +61,9 @@ impl<'a> Grantor<'a> {
         let after = queryable_device(id, &record, current);
         let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
+        if let AccessScope::Devices(selector) = self.permissions.scope(Area::Devices, Verb::Write) {
+            check_alias(self.services, &selector, after).await?;
+        }
         if current.is_some() || !self.permissions.is_scoped() {
             return Ok(());
         }
@@ -237,6 +240,48 @@ impl<'a> Grantor<'a> {
             },
         })
     }
+}
+
+impl Scope {
+    /// Rejects a write to an alias whose commands reach a device outside the scope.
+    pub async fn check_alias(
+        &self,
+        services: &Services,
+        device: &DeviceView,
+    ) -> Result<(), ServiceError> {
+        if let AccessScope::Devices(selector) = &self.0 {
+            check_alias(services, selector, query_subject(device)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// See [`Scope::check_alias`]. An unregistered target passes if the caller could create it.
+pub(super) async fn check_alias(
+    services: &Services,
+    selector: &Selector,
+    device: QueryableDevice<'_>,
+) -> Result<(), ServiceError> {
+    let profiles = services.fleet.local().profiles();
+    let id = DeviceId::parse(device.id).ok();
+    let Some(target) = id.and_then(|id| profiles.alias_target(&id, &device.record.attributes))
+    else {
+        return Ok(());
+    };
+
+    let is_in_scope = if let Some(view) = Box::pin(services.devices.get(&target)).await? {
+        selector.matches(&query_subject(&view))
+    } else {
+        selector.matches(&queryable_device(&target, device.record, None))
+            && !Box::pin(has_orphaned_data(services, &target)).await?
+    };
+    if is_in_scope {
+        return Ok(());
+    }
+    Err(ServiceError::new(Kind::Forbidden).with_detail(format!(
+        "commands to `{}` reach the device `{target}`, which is outside your device scope: use another ID",
+        device.id
+    )))
 }
 
 impl From<EscalationError> for ServiceError {

@@ -6,7 +6,7 @@ use umbel_core::{
     policy::Action,
 };
 
-use super::{caller::Caller, scope::query_subject};
+use super::{caller::Caller, grants::check_alias, scope::query_subject};
 use crate::{
     Services,
     devices::CLASSIC,
@@ -84,12 +84,18 @@ pub async fn require_in_scope(
     services: &Services,
     selector: &Selector,
     id: &str,
+    verb: Verb,
     may_be_new: bool,
 ) -> Result<(), ServiceError> {
     let not_found = || ServiceError::not_found("device", id);
     let device = DeviceId::parse(id).map_err(|_no_id| not_found())?;
     match services.devices.get(&device).await? {
-        Some(view) if selector.matches(&query_subject(&view)) => Ok(()),
+        Some(view) if selector.matches(&query_subject(&view)) => {
+            if verb == Verb::Write {
+                check_alias(services, selector, query_subject(&view)).await?;
+            }
+            Ok(())
+        },
         None if may_be_new => Ok(()),
         Some(_) | None => Err(not_found()),
     }

@@ -39,7 +39,13 @@ pub(crate) async fn authorize_topics(
             Some(id) => services.devices.get(&id).await?,
             None => None,
         };
-        if scope.is_unrestricted() || device.is_some_and(|device| scope.contains(&device)) {
+        let device = device.filter(|device| scope.contains(device));
+        if verb == Verb::Write
+            && let Some(device) = &device
+        {
+            scope.check_alias(services, device).await?;
+        }
+        if scope.is_unrestricted() || device.is_some() {
             continue;
         }
 

@@ -33,10 +33,6 @@ impl<'a> DeviceWrite<'a> {
         if let Some(next) = next {
             let grantor = Grantor::new(services, &principal.permissions);
             Box::pin(grantor.check_record(id, current, next)).await?;
-            if current.is_none() {
-                let result = services.fleet.local().profiles().check_new_device(id, next);
-                result.map_err(|detail| ServiceError::invalid("#/id", "invalid", detail))?;
-            }
         }
         let revision = current.map(|device| device.record.revision);
         Ok(Self {

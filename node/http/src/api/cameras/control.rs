@@ -216,6 +216,7 @@ async fn send_command(
     let camera = super::find_camera(context, scope, &id)
         .await
         .map_err(unavailable_as_internal)?;
+    scope.check_alias(&context.services, &camera).await?;
 
     let send_result = async {
         context

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use serde_json::{Value, json};
-use umbel_actors::{DeviceView, Filter, Lists, caller};
+use umbel_actors::{DeviceView, Filter, Lists};
 use umbel_core::{
     ids::{DeviceId, ShadowName},
     lists::{Delivery, ListId, Source, Status},
@@ -278,7 +278,7 @@ pub(super) async fn write(
     status: &Status,
 ) -> Result<(), Problem> {
     let state = json!({ "desired": null, "reported": status });
-    caller::as_reporter(Box::pin(update(context, id, list, state))).await
+    update(context, id, list, state).await
 }
 
 /// Prompts a device to sync. An MQTT device receives a delta. Returns `false` if the device has

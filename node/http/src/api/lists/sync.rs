@@ -11,7 +11,7 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
-use umbel_actors::{DeviceView, Lists};
+use umbel_actors::{DeviceView, Lists, caller};
 use umbel_core::{
     access::{AccessScope, Area, Verb},
     ids::DeviceId,
@@ -159,7 +159,14 @@ pub(super) async fn sync(
     let list_exists =
         additions.list.name == FACES || summary.total > 0 || !before.sync_history.is_empty();
     let write_result = if list_exists {
-        status::write(&context, &id, &additions.list.name, &after).await
+        let write = Box::pin(status::write(&context, &id, &additions.list.name, &after));
+        // A sync needs only read permission, which must not pass `reported_by: device`.
+        let shadows = Scope(auth.principal.permissions.scope(Area::Shadows, Verb::Write));
+        if shadows.contains(&device) {
+            caller::as_reporter(write).await
+        } else {
+            write.await
+        }
     } else {
         Ok(())
     };
