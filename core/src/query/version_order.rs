@@ -2,8 +2,82 @@
 
 use std::cmp::Ordering;
 
+const PRERELEASE_LABELS: [&str; 9] = [
+    "alpha", "beta", "rc", "pre", "preview", "dev", "snapshot", "nightly", "test",
+];
+/// The length of an abbreviated Git hash.
+const HASH_DIGITS_MIN: usize = 7;
+
+/// `v2.1-rc1+7` has the core `2.1`, the suffix `-rc1` and the build `7`.
+struct Version<'a> {
+    core: &'a str,
+    suffix: &'a str,
+    /// Default: `0`.
+    build: &'a str,
+}
+
+impl<'a> Version<'a> {
+    fn new(text: &'a str) -> Self {
+        let text = trim(text).trim_start_matches(['v', 'V']);
+        let (release, build) = text.split_once('+').unwrap_or((text, "0"));
+        let (core, suffix) = release.split_at(core_end(release));
+        Self {
+            core,
+            suffix,
+            build,
+        }
+    }
+
+    fn has_label(&self, labels: &[&str]) -> bool {
+        let text = self
+            .suffix
+            .trim_start_matches(|c: char| !c.is_alphanumeric());
+        let word = text
+            .split(|c: char| !c.is_alphabetic())
+            .next()
+            .unwrap_or_default();
+        labels.iter().any(|label| word.eq_ignore_ascii_case(label))
+    }
+
+    fn is_prerelease(&self) -> bool {
+        self.suffix.starts_with('~') || self.has_label(&PRERELEASE_LABELS)
+    }
+
+    /// The order relative to the bare core. `2.1b1` is usually a beta, but `2.1b` is a patch.
+    fn stage(&self) -> Ordering {
+        let is_numbered = parts(self.suffix).count() == 2;
+        if self.is_prerelease() || (is_numbered && self.has_label(&["a", "b"])) {
+            Ordering::Less
+        } else if compare_text(self.suffix, "").is_eq() {
+            Ordering::Equal
+        } else {
+            Ordering::Greater
+        }
+    }
+}
+
+/// Returns the offset behind the first dotted number, or else behind a number such as `2024-01-05`.
+fn core_end(release: &str) -> usize {
+    let dotted = release
+        .as_bytes()
+        .windows(3)
+        .position(|bytes| matches!(bytes, [b'0'..=b'9', b'.', b'0'..=b'9']));
+    let separators = if dotted.is_some() { "." } else { "-_ " };
+    let start = dotted.or_else(|| release.find(|c: char| c.is_ascii_digit()));
+    let number = start
+        .and_then(|start| release.get(start..))
+        .unwrap_or_default();
+    let suffix = number.trim_start_matches(|c: char| c.is_ascii_digit() || separators.contains(c));
+    release.len() - suffix.len()
+}
+
 /// Numbers compare as numbers, missing ones are 0, and letters come before numbers: `2.1-rc1` < `v2.1` = `2.1.0` < `2.10`.
 pub(crate) fn compare(left: &str, right: &str) -> Ordering {
+    let [left, right] = [left, right].map(Version::new);
+    compare_text(left.core, right.core).then_with(|| compare_text(left.suffix, right.suffix))
+}
+
+fn compare_text(left: &str, right: &str) -> Ordering {
     let mut left = parts(left);
     let mut right = parts(right);
     loop {
@@ -19,32 +93,50 @@ pub(crate) fn compare(left: &str, right: &str) -> Ordering {
 
 /// Whether installing `target` is a downgrade. Unlike [`compare`], this counts build numbers and suffixes such as `-hotfix1`.
 pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
-    let padded = |version| parts(version).chain(std::iter::repeat(b"0".as_slice()));
-    let length = parts(target).count().max(parts(running).count());
-    let difference = padded(target)
-        .zip(padded(running))
-        .take(length)
-        .enumerate()
-        .find(|(_, (target_part, running_part))| compare_parts(target_part, running_part).is_ne());
+    if let [Some(target), Some(running)] = [target, running].map(hex_number) {
+        return target < running;
+    }
+    if is_hexadecimal(target) || is_hexadecimal(running) {
+        return false;
+    }
 
-    let Some((index, (target_part, running_part))) = difference else {
-        // Builds with different letters, such as commit hashes, have no order.
-        let letters =
-            |version: &str| build_metadata(version).replace(|c: char| !c.is_alphabetic(), "");
-        return letters(target) == letters(running)
-            && compare(build_metadata(target), build_metadata(running)).is_lt();
-    };
+    let [target, running] = [target, running].map(Version::new);
+    let order = compare_text(target.core, running.core)
+        .then_with(|| target.stage().cmp(&running.stage()))
+        .then_with(|| compare_text(target.suffix, running.suffix));
+    if order.is_ne() {
+        return order.is_lt();
+    }
 
-    let is_patch = |suffix: &[u8], base: &[u8]| {
-        index > 0 && is_patch_suffix(suffix) && compare_parts(base, b"0").is_eq()
-    };
-    is_patch(running_part, target_part)
-        || (!is_patch(target_part, running_part)
-            && compare_parts(target_part, running_part).is_lt())
+    // Builds with different letters, such as commit hashes, have no order.
+    (target.build == "0" && running.build != "0")
+        || (has_same_letters(target.build, running.build)
+            && compare_text(target.build, running.build).is_lt())
+}
+
+/// Whether a device has lost the `installed` update. `baseline` is its version before the update.
+pub(crate) fn is_reverted(running: &str, installed: &str, baseline: Option<&str>) -> bool {
+    let is_baseline = !running.is_empty() && baseline == Some(running);
+    if !is_ordered(running) || !is_ordered(installed) {
+        return is_baseline && !is_same(running, installed);
+    }
+    if !is_downgrade(running, installed) {
+        return false;
+    }
+
+    // A device can add or omit a suffix when it reports the installed image.
+    let [running, installed] = [running, installed].map(Version::new);
+    let has_same_format = running.stage() == installed.stage()
+        && has_same_letters(running.suffix, installed.suffix)
+        && (running.build == "0") == (installed.build == "0");
+    is_baseline
+        || has_same_format
+        || running.is_prerelease()
+        || compare_text(running.core, installed.core).is_lt()
 }
 
 /// Whether a version has a meaningful order, unlike a commit hash or `unknown`.
-pub(crate) fn is_ordered(version: &str) -> bool {
+fn is_ordered(version: &str) -> bool {
     trim(version)
         .split(['.', '-', '_', ' ', '+'])
         .any(|segment| {
@@ -55,25 +147,27 @@ pub(crate) fn is_ordered(version: &str) -> bool {
         })
 }
 
-fn is_patch_suffix(part: &[u8]) -> bool {
-    part.iter().all(u8::is_ascii_alphabetic)
-        && ![
-            "alpha", "beta", "rc", "pre", "preview", "dev", "snapshot", "nightly", "test",
-        ]
-        .iter()
-        .any(|label| part.eq_ignore_ascii_case(label.as_bytes()))
+fn hex_number(version: &str) -> Option<u128> {
+    u128::from_str_radix(trim(version).strip_prefix("0x")?, 16).ok()
 }
 
-/// Returns the build metadata. Default: `0`.
-fn build_metadata(version: &str) -> &str {
-    trim(version)
-        .split_once('+')
-        .map_or("0", |(_, metadata)| metadata)
+/// Whether a version is a number with `0x`, or a commit hash with an optional suffix such as `-dirty`.
+fn is_hexadecimal(version: &str) -> bool {
+    let word = trim(version).split(['-', '+']).next().unwrap_or_default();
+    let is_hash = word.len() >= HASH_DIGITS_MIN
+        && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && word.contains(char::is_alphabetic);
+    is_hash || hex_number(version).is_some()
+}
+
+fn has_same_letters(left: &str, right: &str) -> bool {
+    left.matches(char::is_alphabetic)
+        .eq(right.matches(char::is_alphabetic))
 }
 
 /// Whether two spellings name one build: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
 pub(crate) fn is_same(left: &str, right: &str) -> bool {
-    compare(left, right).is_eq() && build_metadata(left) == build_metadata(right)
+    compare(left, right).is_eq() && Version::new(left).build == Version::new(right).build
 }
 
 /// Removes the line ending or padding of a version that was read from a file or a C buffer.
@@ -81,12 +175,9 @@ fn trim(version: &str) -> &str {
     version.trim_matches([' ', '\t', '\r', '\n', '\0'])
 }
 
-/// Runs of digits and of letters, without a leading `v` and without what semantic versioning calls build metadata.
-fn parts(version: &str) -> impl Iterator<Item = &[u8]> {
-    let version = trim(version).split('+').next().unwrap_or_default();
-    let segments = version
-        .trim_start_matches(['v', 'V'])
-        .split(['.', '-', '_', ' ']);
+/// Runs of digits and of letters.
+fn parts(text: &str) -> impl Iterator<Item = &[u8]> {
+    let segments = text.split(['.', '-', '_', ' ']);
     segments.flat_map(|segment| {
         segment
             .as_bytes()
@@ -138,10 +229,41 @@ mod tests {
             ("2.1", "2.1a"),
             ("2.1a", "2.1.1"),
             ("2.1-rc1", "2.1"),
+            ("0.14.0-b1", "0.14.0"),
+            ("2021.2.0b0", "2021.2.0"),
+            ("1.2~rc1", "1.2"),
+            ("v5.1-34-g2fe6470", "v5.1.1"),
+            ("2.1-1", "2.1.1"),
+            ("2.119.0", "2.119.0+rev1"),
+            ("0x0000001F", "0x000000A0"),
             ("unknown", "0.1"),
         ] {
             assert!(is_downgrade(older, newer), "{older} {newer}");
             assert!(!is_downgrade(newer, older), "{older} {newer}");
+        }
+    }
+
+    #[test]
+    fn hashes_have_no_order() {
+        assert!(!is_downgrade("0b7d2aa", "f3a9c1e"));
+        assert!(!is_downgrade("f3a9c1e", "0b7d2aa"));
+    }
+
+    #[test]
+    fn a_revision_is_not_a_patch_number() {
+        assert!(!is_same("2.1-1", "2.1.1"));
+        assert!(is_same("2.1-1", "2.1.0-1"));
+    }
+
+    #[test]
+    fn an_ambiguous_suffix_repeats_no_update() {
+        for other in ["1.2(42)", "1.2(release-tasmota)", "1.2-b1", "1.2+rev1"] {
+            assert!(!is_reverted(other, "1.2", Some("1.0")), "{other}");
+            assert!(!is_reverted("1.2", other, Some("1.0")), "{other}");
+        }
+        assert!(is_reverted("1.2-b1", "1.2", Some("1.2-b1")));
+        for lower in ["1.1", "1.2-rc1", "1.2+7"] {
+            assert!(is_reverted(lower, "1.2+8", Some("1.0")), "{lower}");
         }
     }
 

@@ -151,12 +151,7 @@ impl Batch<'_> {
         let record = self.context.store.record(&key.device)?;
         let running = record.as_deref().and_then(running_version);
         let Some(running) = running.filter(|running| {
-            if version_order::is_ordered(running) && version_order::is_ordered(installed) {
-                return version_order::is_downgrade(running, installed);
-            }
-            !running.is_empty()
-                && execution.baseline.as_deref() == Some(*running)
-                && !version_order::is_same(running, installed)
+            version_order::is_reverted(running, installed, execution.baseline.as_deref())
         }) else {
             return Ok(false);
         };

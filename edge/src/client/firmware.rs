@@ -226,19 +226,38 @@ fn is_same_version(left: &str, right: &str) -> bool {
             .trim_matches([' ', '\t', '\r', '\n', '\0'])
             .trim_end_matches("+0")
     });
-    version_parts(left) == version_parts(right)
+    core_and_suffix(left) == core_and_suffix(right)
         && left.split('+').skip(1).eq(right.split('+').skip(1))
 }
 
-/// Splits a version into runs of letters and of digits. Leading zeros are removed, so the number 0 is an empty part.
-fn version_parts(version: &str) -> Vec<Vec<u8>> {
+fn core_and_suffix(version: &str) -> [Vec<Vec<u8>>; 2] {
     let release = version
         .split('+')
         .next()
         .unwrap_or_default()
         .to_ascii_lowercase();
-    let mut parts: Vec<Vec<u8>> = release
-        .trim_start_matches('v')
+    let (core, suffix) = release.split_at(core_end(&release));
+    [core.trim_start_matches('v'), suffix].map(version_parts)
+}
+
+/// Returns the offset behind the first dotted number, or else behind a number such as `2024-01-05`.
+fn core_end(release: &str) -> usize {
+    let dotted = release
+        .as_bytes()
+        .windows(3)
+        .position(|bytes| matches!(bytes, [b'0'..=b'9', b'.', b'0'..=b'9']));
+    let separators = if dotted.is_some() { "." } else { "-_ " };
+    let start = dotted.or_else(|| release.find(|c: char| c.is_ascii_digit()));
+    let number = start
+        .and_then(|start| release.get(start..))
+        .unwrap_or_default();
+    let suffix = number.trim_start_matches(|c: char| c.is_ascii_digit() || separators.contains(c));
+    release.len() - suffix.len()
+}
+
+/// Splits text into runs of letters and of digits. Leading zeros are removed, so the number 0 is an empty part.
+fn version_parts(text: &str) -> Vec<Vec<u8>> {
+    let mut parts: Vec<Vec<u8>> = text
         .split(['.', '-', '_', ' '])
         .flat_map(|segment| {
             segment
@@ -426,6 +445,7 @@ mod tests {
         for same in ["2.1", "2.1.0", "V2.01", " v2.1\r", "2.1.0+0"] {
             assert!(is_same_version("2.1", same), "{same}");
         }
+        assert!(!is_same_version("2.1-1", "2.1.1"));
         for other in ["2.10", "2.0.1", "2.1-rc1", "2.1+7", ""] {
             assert!(!is_same_version("2.1", other), "{other}");
         }
