@@ -16,6 +16,25 @@ const REASONS_MAX: usize = 4;
 const DETAIL_CHARACTERS_MAX: usize = 300;
 
 impl Validator<'_> {
+    pub(super) fn apply_reference(&mut self, reference: &str, instance: Instance<'_>) -> Checked {
+        self.charge(16 * reference.len())?;
+        let target = resolve_reference(self.root, reference)
+            .ok_or_else(|| SchemaError::new("`$ref` has no target"))?;
+        self.apply(target, instance)
+    }
+
+    /// Up to draft 7, `$ref` replaces the keywords beside it.
+    pub(super) fn ignores_reference_siblings(&self) -> bool {
+        let dialect = self
+            .root
+            .as_object()
+            .and_then(|root| root.get("$schema")?.as_str());
+        dialect.is_some_and(|uri| {
+            uri.starts_with("http://json-schema.org/draft-0")
+                || uri.starts_with("https://json-schema.org/draft-0")
+        })
+    }
+
     pub(super) fn check_applicators(
         &mut self,
         schema: &JsonObject,
@@ -23,12 +42,7 @@ impl Validator<'_> {
     ) -> Checked {
         for (keyword, argument) in schema.iter() {
             match (keyword.as_ref(), argument) {
-                ("$ref", Json::Text(reference)) => {
-                    self.charge(16 * reference.len())?;
-                    let target = resolve_reference(self.root, reference)
-                        .ok_or_else(|| SchemaError::new("`$ref` has no target"))?;
-                    self.apply(target, instance)?;
-                },
+                ("$ref", Json::Text(reference)) => self.apply_reference(reference, instance)?,
                 ("allOf", Json::Array(branches)) => {
                     branches
                         .iter()

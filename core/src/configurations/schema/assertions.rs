@@ -75,7 +75,13 @@ impl Validator<'_> {
         ];
 
         for (keyword, requirement, compare) in rules {
-            if let Some(bound @ Json::Number(limit)) = schema.get(keyword)
+            // In draft 4, a flag makes the ordinary bound exclusive.
+            let argument = match (keyword, schema.get(keyword)) {
+                ("exclusiveMinimum", Some(Json::Bool(true))) => schema.get("minimum"),
+                ("exclusiveMaximum", Some(Json::Bool(true))) => schema.get("maximum"),
+                (_, argument) => argument,
+            };
+            if let Some(bound @ Json::Number(limit)) = argument
                 && !compare(&number.as_f64(), &limit.as_f64())
             {
                 return self.reject(requirement, bound);

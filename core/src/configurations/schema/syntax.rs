@@ -15,6 +15,8 @@ enum Shape {
     Any,
     Flag,
     Number,
+    /// A number, or the flag of draft 4.
+    ExclusiveBound,
     Positive,
     Count,
     Types,
@@ -40,8 +42,8 @@ const KEYWORDS_OF_0_3: &[(&str, Shape)] = &[
     ("items", Shape::SchemaOrSchemas),
     ("minimum", Shape::Number),
     ("maximum", Shape::Number),
-    ("exclusiveMinimum", Shape::Number),
-    ("exclusiveMaximum", Shape::Number),
+    ("exclusiveMinimum", Shape::ExclusiveBound),
+    ("exclusiveMaximum", Shape::ExclusiveBound),
     ("minLength", Shape::Count),
     ("maxLength", Shape::Count),
     ("minItems", Shape::Count),
@@ -101,6 +103,13 @@ const KEYWORDS_OF_0_4: &[(&str, Shape)] = &[
     ("markdownEnumDescriptions", Shape::Any),
     ("deprecationMessage", Shape::Any),
     ("doNotSuggest", Shape::Any),
+    ("comment", Shape::Any),
+    ("javaType", Shape::Any),
+    ("subtopic", Shape::Any),
+    ("$schemaVersion", Shape::Any),
+    ("modelTags", Shape::Any),
+    ("derivedFrom", Shape::Any),
+    ("license", Shape::Any),
     ("fileMatch", Shape::Any),
 ];
 /// Keywords whose subschemas apply to the same value, so that a cycle through them never ends.
@@ -164,7 +173,8 @@ pub(crate) fn needs_0_4(schema: &Json) -> bool {
             ("properties", Json::Object(fields)) => {
                 fields.iter().any(|(_, field)| needs_0_4(field))
             },
-            ("items", Json::Array(_)) => true,
+            ("items", Json::Array(_))
+            | ("exclusiveMinimum" | "exclusiveMaximum", Json::Bool(_)) => true,
             ("items" | "additionalProperties", _) => needs_0_4(value),
             (keyword, _) => {
                 keyword.starts_with("x-")
@@ -293,8 +303,8 @@ fn shape_of(keyword: &str) -> Checked<Shape> {
 fn is_valid(shape: Shape, value: &Json) -> bool {
     match (shape, value) {
         (Shape::Any, _)
-        | (Shape::Flag, Json::Bool(_))
-        | (Shape::Number, Json::Number(_))
+        | (Shape::Flag | Shape::ExclusiveBound, Json::Bool(_))
+        | (Shape::Number | Shape::ExclusiveBound, Json::Number(_))
         | (Shape::List, Json::Array(_)) => true,
         (Shape::Positive, Json::Number(number)) => number.as_f64() > 0.0,
         (Shape::Count, Json::Number(number)) => {
@@ -314,13 +324,42 @@ fn is_valid(shape: Shape, value: &Json) -> bool {
 
 /// Also accepts `[\w-.]`, whose hyphen JavaScript reads as a literal.
 pub(super) fn compile_pattern(pattern: &str) -> Result<Regex, String> {
-    Regex::new(pattern, PATTERN_SIZE_MAX).or_else(|_| {
+    Regex::new(&with_unicode_spaces(pattern), PATTERN_SIZE_MAX).or_else(|_| {
         let escaped = pattern
             .replace(r"\w-", r"\w\-")
             .replace(r"\d-", r"\d\-")
             .replace(r"\s-", r"\s\-");
-        Regex::new(&escaped, PATTERN_SIZE_MAX)
+        Regex::new(&with_unicode_spaces(&escaped), PATTERN_SIZE_MAX)
     })
+}
+
+/// Gives `\s` and `\S` their meaning in JavaScript.
+fn with_unicode_spaces(pattern: &str) -> String {
+    const SPACES: &str =
+        "\t-\r \u{a0}\u{1680}\u{2000}-\u{200a}\u{2028}\u{2029}\u{202f}\u{205f}\u{3000}\u{feff}";
+    const OTHERS: &str = "\0-\u{8}\u{e}-\u{1f}!-\u{9f}\u{a1}-\u{167f}\u{1681}-\u{1fff}\u{200b}-\u{2027}\u{202a}-\u{202e}\
+        \u{2030}-\u{205e}\u{2060}-\u{2fff}\u{3001}-\u{fefe}\u{ff00}-\u{10ffff}";
+
+    let mut expanded = String::new();
+    let mut depth = 0_usize;
+    let mut chars = pattern.chars();
+    while let Some(c) = chars.next() {
+        let escaped = if c == '\\' { chars.next() } else { None };
+        if matches!(escaped, Some('s' | 'S')) {
+            let ranges = if escaped == Some('s') { SPACES } else { OTHERS };
+            // The engine has no nested classes.
+            if depth == 0 {
+                expanded.extend(["[", ranges, "]"]);
+            } else {
+                expanded.push_str(ranges);
+            }
+        } else {
+            depth = (depth + usize::from(c == '[')).saturating_sub(usize::from(c == ']'));
+            expanded.push(c);
+            expanded.extend(escaped);
+        }
+    }
+    expanded
 }
 
 fn check_pattern(pattern: &str) -> Checked {

@@ -33,6 +33,10 @@ fn rows<const N: usize>(table: &str) -> impl Iterator<Item = [&str; N]> {
 fn each_keyword_accepts_a_valid_value_and_locates_an_invalid_one() {
     let table = r##"
         {"maxLength":2.0,"unit":"C","x-order":1} | "ab" | "abc" | must have at most 2 characters
+        {"const":1,"comment":"","javaType":"","subtopic":"","$schemaVersion":""} | 1 | 2 | must be 1
+        {"minimum":1,"exclusiveMinimum":true} | 2 | 1 | must be more than 1
+        {"pattern":"^[\\s-.]\\S$"} | "\u00a0a" | "-\u00a0" | must match the pattern `^[\s-.]\S$`
+        {"$schema":"http://json-schema.org/draft-07/schema#","$ref":"#/$defs/a","const":2,"$defs":{"a":{"const":1}}} | 1 | 2 | must be 1
         {"const":null} | null | 0 | must be null
         {"enum":[[1]]} | [1.0] | [2] | must be one of [[1]]
         {"multipleOf":0.1} | 0.3 | 0.35 | must be a multiple of 0.1

@@ -141,11 +141,16 @@ impl<'s> Validator<'s> {
 
         let start = self.evaluated.len();
         self.depth += 1;
-        let result = self
-            .check_assertions(schema, instance.value)
-            .and_then(|()| self.check_applicators(schema, instance))
-            .and_then(|()| self.check_items(schema, instance.value))
-            .and_then(|()| self.check_fields(schema, instance, start));
+        let result = if let Some(Json::Text(reference)) = schema.get("$ref")
+            && self.ignores_reference_siblings()
+        {
+            self.apply_reference(reference, instance)
+        } else {
+            self.check_assertions(schema, instance.value)
+                .and_then(|()| self.check_applicators(schema, instance))
+                .and_then(|()| self.check_items(schema, instance.value))
+                .and_then(|()| self.check_fields(schema, instance, start))
+        };
         self.depth -= 1;
         if result.is_err() {
             self.evaluated.truncate(start);
