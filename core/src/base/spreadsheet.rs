@@ -150,7 +150,17 @@ pub fn escape_formulas(field: &str) -> Cow<'_, str> {
 
 /// Reverses [`escape_formulas`].
 pub fn unescape_formulas(field: &str) -> String {
-    let cells = field.split_inclusive(CELL_BREAKS);
+    unescape_cells(field.split_inclusive(CELL_BREAKS))
+}
+
+/// Reverses the escaping of the console, which also applies after a comma and a pipe.
+pub fn unescape_console_formulas(field: &str) -> String {
+    unescape_cells(
+        field.split_inclusive(|c: char| CELL_BREAKS.contains(&c) || matches!(c, ',' | '|')),
+    )
+}
+
+fn unescape_cells<'a>(cells: impl Iterator<Item = &'a str>) -> String {
     cells
         .map(|cell| {
             cell.strip_prefix('\'')

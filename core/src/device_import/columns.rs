@@ -6,10 +6,10 @@ use serde_json::{Map, Value, json};
 use unicode_normalization::UnicodeNormalization as _;
 
 use super::excerpt;
-use crate::device::{Attributes, ENTRIES_MAX};
+use crate::device::{Attributes, ENTRIES_MAX, Presence};
 
 /// Headers of the ID column, in lower case and without separators. An earlier one wins.
-pub const ID_HEADERS: [&str; 14] = [
+pub const ID_HEADERS: [&str; 19] = [
     "id",
     "deviceid",
     "thingname",
@@ -24,7 +24,14 @@ pub const ID_HEADERS: [&str; 14] = [
     "hostname",
     "serialnumber",
     "serial",
+    "deveui",
+    "imei",
+    "mac",
+    "macaddress",
+    "assettag",
 ];
+/// The last of [`ID_HEADERS`].
+pub const HARDWARE_ID_HEADERS: [&str; 5] = ["deveui", "imei", "mac", "macaddress", "assettag"];
 /// The ID headers that cannot be a title or the name of a device.
 pub const CERTAIN_ID_HEADERS: [&str; 4] = ["id", "deviceid", "thingname", "clientid"];
 pub const CSR_HEADERS: [&str; 5] = [
@@ -47,6 +54,28 @@ const STATUS_HEADERS: [&str; 8] = [
     "address",
     "lasterror",
 ];
+const SECRET_HEADER_ENDINGS: [&str; 20] = [
+    "password",
+    "passwd",
+    "pwd",
+    "passphrase",
+    "secret",
+    "credential",
+    "credentials",
+    "token",
+    "psk",
+    "apikey",
+    "appkey",
+    "appskey",
+    "nwkkey",
+    "nwkskey",
+    "accesskey",
+    "privatekey",
+    "secretkey",
+    "sharedkey",
+    "primarykey",
+    "secondarykey",
+];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
@@ -57,6 +86,8 @@ enum Target {
     Latitude,
     Longitude,
     Groups,
+    /// Like `Groups`, but a space does not separate names.
+    Group,
     Maintenance,
     /// Several tags as `NAME=VALUE`.
     Tags,
@@ -75,6 +106,17 @@ fn normalize(header: &str) -> String {
     header
         .to_lowercase()
         .replace(|c: char| !c.is_alphanumeric(), "")
+}
+
+pub(super) fn is_secret_header(header: &str) -> bool {
+    let name = normalize(header);
+    SECRET_HEADER_ENDINGS
+        .iter()
+        .any(|ending| name.ends_with(ending))
+}
+
+fn is_status_header(header: &str) -> bool {
+    STATUS_HEADERS.contains(&normalize(header).as_str())
 }
 
 /// Returns the position of the first of the `known` headers that a row has, in any spelling.
@@ -100,7 +142,8 @@ impl Target {
             "type" | "devicetype" | "thingtype" | "thingtypename" => Self::Text("type"),
             "site" | "siteid" | "sitename" => Self::Text("site"),
             "region" => Self::Text("region"),
-            "groups" | "group" => Self::Groups,
+            "groups" => Self::Groups,
+            "group" => Self::Group,
             "zone" | "locationzone" => Self::Location("zone"),
             "floor" | "locationfloor" => Self::Location("floor"),
             "description" | "locationdescription" => Self::Location("description"),
@@ -147,8 +190,18 @@ impl Columns {
         names
     }
 
-    /// Assigns an attribute to each unknown column, and returns their names.
-    pub(super) fn keep_unknown(&mut self) -> Result<Vec<String>, String> {
+    /// Recognizes an export of release 0.3, whose read-only columns lack the prefix `status.`.
+    fn is_unprefixed_export(&self, cells: &[String]) -> bool {
+        let headers = self.ignored_headers();
+        let state = self.cell(&Target::Unknown("state".to_owned()), cells);
+        Presence::ALL
+            .iter()
+            .any(|presence| state == Some(presence.as_str()))
+            && (headers.contains(&"since") || headers.into_iter().all(is_status_header))
+    }
+
+    /// Assigns an attribute to each unknown column that is neither read-only nor secret, and returns their names.
+    pub(super) fn keep_unknown(&mut self, first_row: &[String]) -> Result<Vec<String>, String> {
         let unknown_headers = self.ignored_headers();
         if unknown_headers.len() > ENTRIES_MAX {
             return Err(format!(
@@ -156,15 +209,16 @@ impl Columns {
                 unknown_headers.len()
             ));
         }
-        let is_export = unknown_headers.contains(&"state")
-            && (unknown_headers.contains(&"since") || unknown_headers.contains(&"last_seen"));
+        let is_export = self.is_unprefixed_export(first_row);
 
         let mut custom_fields = Vec::new();
         for (number, target) in (1_usize..).zip(&mut self.0) {
             let Target::Unknown(header) = &*target else {
                 continue;
             };
-            if is_export && STATUS_HEADERS.contains(&normalize(header).as_str()) {
+            let is_read_only = header.strip_prefix("status.").is_some_and(is_status_header)
+                || (is_export && is_status_header(header));
+            if is_read_only || is_secret_header(header) {
                 continue;
             }
             let name_parts = header.split(|c: char| !c.is_alphanumeric() && !"_-".contains(c));
@@ -192,14 +246,24 @@ impl Columns {
         let mut seen = BTreeMap::new();
         self.0
             .iter()
+            .map(|target| {
+                if *target == Target::Group {
+                    Target::Groups
+                } else {
+                    target.clone()
+                }
+            })
             .enumerate()
-            .filter(|(_, target)| **target != Target::Unnamed)
+            .filter(|(_, target)| *target != Target::Unnamed)
             .find_map(|(at, target)| Some([seen.insert(target, at)?, at]))
     }
 
     /// Warns of a group name with a comma, which may be meant as two names.
     pub fn group_warning(&self, line: usize, cells: &[String]) -> Option<String> {
-        let text = clean(self.cell(&Target::Groups, cells)?);
+        let text = clean(
+            self.cell(&Target::Groups, cells)
+                .or_else(|| self.cell(&Target::Group, cells))?,
+        );
         let name = group_names(&text).find(|name| name.contains(','))?;
         Some(format!(
             "Warning: `{}` in line {line} is read as one group. Separate several groups with spaces or semicolons.",
@@ -252,8 +316,15 @@ impl Columns {
                 Target::Location(field) => patch.set_in("location", field, text.into()),
                 Target::Entry(map, name) => patch.set_in(map, name, text.into()),
                 Target::Groups => patch.set("groups", group_names(&text).collect()),
+                Target::Group => {
+                    let names = text
+                        .split([';', '|'])
+                        .flat_map(|part| part.split(", "))
+                        .map(str::trim);
+                    patch.set("groups", names.filter(|name| !name.is_empty()).collect());
+                },
                 Target::Maintenance => patch.set("maintenance", parse_flag(&text)?.into()),
-                Target::Tags => patch.set_tags(&text),
+                Target::Tags => patch.set_tags(cell),
                 Target::Id
                 | Target::Csr
                 | Target::Latitude
@@ -275,8 +346,28 @@ impl Columns {
         let patch = Value::Object(patch.0).to_string();
         Attributes::default()
             .patched(&patch.clone().into())
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| self.entry_error(cells).unwrap_or_else(|| error.to_string()))?;
         Ok(patch)
+    }
+
+    /// Names the first invalid tag or attribute. The error of a whole patch names only the map.
+    fn entry_error(&self, cells: &[String]) -> Option<String> {
+        let mut filled = self
+            .0
+            .iter()
+            .zip(cells)
+            .filter(|(_, cell)| !cell.is_empty());
+        filled.find_map(|(target, cell)| {
+            let Target::Entry(map, name) = target else {
+                return None;
+            };
+            let mut patch = Patch::default();
+            patch.set_in(map, name, clean(cell).into());
+            let error = Attributes::default()
+                .patched(&Value::Object(patch.0).to_string().into())
+                .err()?;
+            Some(format!("column `{}`: {error}", excerpt(name)))
+        })
     }
 }
 
@@ -294,8 +385,16 @@ impl Patch {
         }
     }
 
-    /// Reads `owner=Anna Meier ring=beta`. Text without a name becomes the tag `tags`.
-    fn set_tags(&mut self, text: &str) {
+    /// Reads a JSON object or `owner=Anna Meier ring=beta`. Text without a name becomes the tag `tags`.
+    fn set_tags(&mut self, cell: &str) {
+        if let Ok(Value::Object(tags)) = serde_json::from_str(cell) {
+            for (name, value) in tags {
+                self.set_in("tags", &name, value);
+            }
+            return;
+        }
+
+        let text = clean(cell);
         let mut pairs: Vec<(&str, String)> = Vec::new();
         for token in text.split_inclusive([' ', ';', ',', '|']) {
             if let Some((name, value)) = token.split_once('=') {

@@ -1,12 +1,17 @@
 //! Finds the header of a device file, and validates its rows one at a time.
 
-use std::{borrow::Cow, collections::BTreeMap, iter};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    iter,
+};
 
 use bytes::Bytes;
 
 use super::{
-    CERTAIN_ID_HEADERS, CSR_HEADERS, Columns, ID_HEADERS, columns::AMBIGUOUS_CSR_HEADERS, excerpt,
-    find_header,
+    CERTAIN_ID_HEADERS, CSR_HEADERS, Columns, ID_HEADERS,
+    columns::{AMBIGUOUS_CSR_HEADERS, is_secret_header},
+    excerpt, find_header,
 };
 use crate::{
     ids::DeviceId,
@@ -72,7 +77,11 @@ impl DeviceFile {
         let header = read_header(&sheet, &mut cursor, &mut notes)?;
 
         let mut columns = Columns::with_csr(&header, find_csr_column(&sheet, cursor, &header));
-        let custom_fields = columns.keep_unknown()?;
+        let mut lookahead = cursor;
+        let first_row = iter::from_fn(|| sheet.next_row(&mut lookahead, header.len()))
+            .take(TITLE_ROWS_MAX)
+            .find_map(|row| row.cells);
+        let custom_fields = columns.keep_unknown(&first_row.unwrap_or_default())?;
         let header_at = |index: usize| excerpt(header.get(index).map_or("", String::as_str));
         if let Some(positions) = columns.duplicate_column() {
             let [first, second] = positions.map(header_at);
@@ -95,12 +104,7 @@ impl DeviceFile {
                 custom_fields.join(", ")
             ));
         }
-        if !columns.ignored_headers().is_empty() {
-            notes.push(format!(
-                "These columns of an export are read-only and ignored: {}.",
-                columns.ignored_headers().join(", ")
-            ));
-        }
+        note_ignored_columns(&columns, &mut notes);
 
         let mut file = Self {
             total: 0,
@@ -120,11 +124,24 @@ impl DeviceFile {
     fn count_rows(&mut self) -> Result<(), String> {
         let has_break = |cell: &String| cell.contains('\n') && !cell.starts_with("-----BEGIN");
         let mut first_break = None;
+        let mut first_null = None;
+        let header_names = distinct_names(&self.header);
         let mut group_warning = None;
         while let Some(row) = self.next_row() {
             self.total += 1;
             if self.total > ROWS_MAX {
                 return Err(format!("the file has more than {ROWS_MAX} rows: split it"));
+            }
+            if let Some(cells) = &row.cells
+                && self.is_other_header(cells, &header_names)
+            {
+                return Err(format!(
+                    "line {} is a second header with other columns: import each part as its own file",
+                    row.line
+                ));
+            }
+            if first_null.is_none() && row.cells.iter().flatten().any(|cell| is_null(cell)) {
+                first_null = Some(row.line);
             }
             if self.leading_ids.len() < LEADING_IDS_MAX
                 && let Some(cells) = &row.cells
@@ -146,16 +163,36 @@ impl DeviceFile {
             return Err("the file has no devices".to_owned());
         }
         self.notes.extend(group_warning);
+        self.notes.extend(first_null.map(|line| {
+            format!("`NULL` and `\\N` are read as empty cells, first in line {line}.")
+        }));
         self.notes.extend(first_break.map(|line| {
             format!("Line breaks in quoted cells become spaces, first in line {line}.")
         }));
         Ok(())
     }
 
+    fn is_other_header(&self, cells: &[String], header_names: &BTreeSet<String>) -> bool {
+        let id_header = self.columns.id(&self.header);
+        let is_id_header = |cell: &str| without_bom(cell).eq_ignore_ascii_case(id_header);
+        if !cells.iter().any(|cell| is_id_header(cell)) {
+            return false;
+        }
+
+        let names = distinct_names(cells);
+        names.intersection(header_names).count() > 1
+            && (is_id_header(self.columns.id(cells))
+                || names.is_subset(header_names)
+                || names.is_superset(header_names))
+    }
+
     fn next_row(&mut self) -> Option<Row> {
         let mut rows = iter::from_fn(|| self.sheet.next_row(&mut self.cursor, self.header.len()));
         // Concatenated exports repeat the header.
-        let row = rows.find(|row| row.cells.as_ref() != Some(&self.header))?;
+        let row = rows.find(|row| {
+            let cells = row.cells.iter().flatten().map(|cell| without_bom(cell));
+            cells.ne(self.header.iter().map(String::as_str))
+        })?;
         if row.cells.as_deref().is_none_or(has_truncated_pem) {
             self.skip_pem();
         }
@@ -221,13 +258,59 @@ impl Iterator for DeviceFile {
     type Item = DeviceRow;
 
     fn next(&mut self) -> Option<DeviceRow> {
-        let Row { line, cells } = self.next_row()?;
+        let Row {
+            line,
+            last_line,
+            mut cells,
+        } = self.next_row()?;
+        for cell in cells.iter_mut().flatten().filter(|cell| is_null(cell)) {
+            cell.clear();
+        }
+
         let id = excerpt(self.columns.id(cells.as_deref().unwrap_or_default()));
         let content = match cells {
             Some(cells) => self.validate(line, &cells),
+            None if last_line > line => Err(format!(
+                "lines {line} to {last_line} are not imported, because a quoted cell may enclose other rows: correct its quotes, or remove its line breaks"
+            )),
             None => Err("a quote is not closed at the end of its cell: close it, and double any quote inside the cell".to_owned()),
         };
         Some(DeviceRow { line, id, content })
+    }
+}
+
+/// Database exports write these for a missing value.
+fn is_null(cell: &str) -> bool {
+    matches!(cell, "NULL" | r"\N")
+}
+
+/// The byte order mark of an appended file also hides the quotes of its first cell from the reader.
+fn without_bom(cell: &str) -> &str {
+    cell.strip_prefix('\u{feff}')
+        .map_or(cell, |rest| rest.trim_matches('"'))
+}
+
+fn distinct_names(cells: &[String]) -> BTreeSet<String> {
+    cells
+        .iter()
+        .filter(|cell| !cell.is_empty())
+        .map(|cell| without_bom(cell).to_lowercase())
+        .collect()
+}
+
+fn note_ignored_columns(columns: &Columns, notes: &mut Vec<String>) {
+    let (secret, read_only): (Vec<_>, Vec<_>) = columns
+        .ignored_headers()
+        .into_iter()
+        .partition(|header| is_secret_header(header));
+    if !secret.is_empty() {
+        notes.push(format!("Warning: These columns may contain secrets and are ignored: {}. To store one for all readers of the device, name it `attributes.NAME`.", secret.join(", ")));
+    }
+    if !read_only.is_empty() {
+        notes.push(format!(
+            "These columns of an export are read-only and ignored: {}.",
+            read_only.join(", ")
+        ));
     }
 }
 
@@ -267,10 +350,36 @@ fn decode<'a>(bytes: &'a [u8], notes: &mut Vec<String>) -> Result<Cow<'a, str>, 
             "The file is not UTF-8, so it is read as Windows-1252. Check its accented letters."
                 .to_owned(),
         );
-        text::windows_1252(bytes)
-            .map(Cow::Owned)
-            .ok_or_else(|| error.to_string())
+        let decoded = text::windows_1252(bytes).ok_or_else(|| error.to_string())?;
+        check_single_encoding(bytes)?;
+        Ok(Cow::Owned(decoded))
     })
+}
+
+/// Rejects invalid UTF-8 that also has UTF-8 text, which Windows-1252 would garble.
+fn check_single_encoding(bytes: &[u8]) -> Result<(), String> {
+    let valid_parts = || bytes.utf8_chunks().map(|chunk| chunk.valid());
+    let non_ascii = || valid_parts().flat_map(str::chars).filter(|c| !c.is_ascii());
+    let invalid_count = bytes
+        .utf8_chunks()
+        .filter(|chunk| !chunk.invalid().is_empty())
+        .count();
+    // A few pairs in Windows-1252 are valid UTF-8 by chance, but rarely as a Latin letter.
+    if non_ascii().count() < invalid_count && non_ascii().all(|c| c > '\u{17f}') {
+        return Ok(());
+    }
+
+    let line = valid_parts().next().unwrap_or_default().split('\n').count();
+    Err(format!(
+        "the file mixes UTF-8 with another encoding, first in line {line}: correct that line, and save the file as UTF-8"
+    ))
+}
+
+/// Whether `cells` is data below the header `first`, although it has values such as `Device` and `Floor`.
+fn is_data_below(first: &[String], cells: &[String]) -> bool {
+    find_header(first, &ID_HEADERS).is_some()
+        && distinct_names(first).len() >= distinct_names(cells).len()
+        && find_header(cells, &CERTAIN_ID_HEADERS) != Some(0)
 }
 
 /// Moves the cursor behind the header. A plain list of IDs needs none.
@@ -279,7 +388,7 @@ fn read_header(
     cursor: &mut Cursor,
     notes: &mut Vec<String>,
 ) -> Result<Vec<String>, String> {
-    let mut leading_rows = Vec::new();
+    let mut leading_rows: Vec<Vec<String>> = Vec::new();
     while leading_rows.len() <= TITLE_ROWS_MAX
         && let Some(row) = sheet.next_row(cursor, usize::MAX)
     {
@@ -287,6 +396,12 @@ fn read_header(
         let has_fields =
             find_header(&cells, &ID_HEADERS).is_some() && Columns::new(&cells).has_fields();
         if has_fields || find_header(&cells, &CERTAIN_ID_HEADERS).is_some() {
+            if leading_rows
+                .first()
+                .is_some_and(|first| is_data_below(first, &cells))
+            {
+                break;
+            }
             if !leading_rows.is_empty() {
                 notes.push(format!(
                     "The lines above the header in line {} are ignored.",

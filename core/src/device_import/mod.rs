@@ -5,7 +5,9 @@ mod file;
 #[cfg(test)]
 mod tests;
 
-pub use columns::{CERTAIN_ID_HEADERS, CSR_HEADERS, Columns, ID_HEADERS, find_header};
+pub use columns::{
+    CERTAIN_ID_HEADERS, CSR_HEADERS, Columns, HARDWARE_ID_HEADERS, ID_HEADERS, find_header,
+};
 pub use file::{DeviceFile, DeviceRow, ValidRow, is_summary_label};
 
 /// Shortens untrusted text for a report.

@@ -52,7 +52,7 @@ fn a_bad_row_costs_no_other_row() {
     for (rows, expected) in [
         ("a,\"x,y\nb,x,y\n\nc,x,y", "2! 3:b 5:c"),
         ("a,\"x,y\nb,x,y\nc,\"x\",y", "2! 3:b 4:c"),
-        ("a,x,\"y\nb,x,5\"\nc,x,y", "2! 3:b 4:c"),
+        ("a,x,\"y\nb,x,5\"\nc,x,y", "2! 4:c"),
         ("\"a\",\"x,\"y\"\n\"b\",\"x\",\"y\"", "2! 3:b"),
         ("a,x,\"two\nlines\"\nb,x,y", "2:a 4:b"),
         (
@@ -83,6 +83,10 @@ fn an_unusable_file_is_rejected_with_its_cause() {
         ("Kamera\ncam-1\n", "no `id` column"),
         ("id,site,Site\na,b,c", "two columns"),
         ("id,Site ID,Site Name\na,b,c", "`Site ID` and `Site Name`"),
+        (
+            "id,type,site\na,b,c\nsite,id,type",
+            "line 3 is a second header",
+        ),
         ("PK\x03\x04", "workbook"),
     ] {
         let error = DeviceFile::new(text.as_bytes()).unwrap_err();
@@ -136,4 +140,66 @@ fn decomposed_accents_are_composed() {
         first_patch("id,site,Tu\u{308}r\na,Zu\u{308}rich,1".as_bytes()),
         json!({"site": "Zürich", "tags": {"Tür": "1"}})
     );
+}
+
+fn first_error(text: &str) -> String {
+    let row = DeviceFile::new(text.as_bytes()).unwrap().next().unwrap();
+    row.content.unwrap_err()
+}
+
+#[test]
+fn exported_values_are_read_unchanged() {
+    let text = br#"id,status.address,site,tags
+a,10.0.0.1,"Garage,' -1","{""Cost Center"":""a=1|'-2""}""#;
+    assert_eq!(
+        first_patch(text),
+        json!({"site": "Garage, -1", "tags": {"Cost Center": "a=1|-2"}})
+    );
+    assert_eq!(first_patch(b"id,state,address\na,online,::1"), json!({}));
+    assert_eq!(
+        first_patch(b"id,state,last_seen\na,TX,"),
+        json!({"attributes": {"state": "TX"}})
+    );
+}
+
+#[test]
+fn the_lines_of_a_quoted_cell_never_become_devices() {
+    for count in [1, 2000] {
+        let text = format!(
+            "id,site,notes\na,hq,\"To:{}\"\nc,hq,",
+            "\nb, 3, 10".repeat(count)
+        );
+        assert_eq!(outline(&text), format!("2! {}:c", count + 3));
+        assert!(first_error(&text).contains(&format!("lines 2 to {}", count + 2)));
+    }
+}
+
+#[test]
+fn headers_and_data_are_distinguished() {
+    assert_eq!(outline("name,kind,parent\na,DEVICE,Floor"), "2:a");
+    assert_eq!(outline("dev_eui\n70B3"), "2:70B3");
+    assert_eq!(
+        outline("id,site\na,x\n\u{feff}\"id\",site\nb,id"),
+        "2:a 4:b"
+    );
+}
+
+#[test]
+fn secrets_and_nulls_are_ignored_with_a_note() {
+    let text = b"id,app_key,CREDENTIALS,attributes.token,site,type\na,1,2,3,NULL,\\N";
+    assert_eq!(first_patch(text), json!({"attributes": {"token": "3"}}));
+    let notes = DeviceFile::new(text).unwrap().notes.concat();
+    assert!(notes.contains("app_key, CREDENTIALS") && notes.contains("NULL"));
+}
+
+#[test]
+fn mixed_encodings_are_rejected() {
+    let error = DeviceFile::new(b"id,site\na,K\xc3\xb6ln\nb,20\xb0C").unwrap_err();
+    assert!(error.contains("line 3"), "{error}");
+}
+
+#[test]
+fn an_invalid_cell_is_named() {
+    assert!(first_error("id,Group\na,Building A").contains("Building A"));
+    assert!(first_error(&format!("id,Notes\na,{}", "x".repeat(801))).contains("`Notes`"));
 }

@@ -1,8 +1,8 @@
 //! A resumable row reader in which an unclosed quote affects only its own line.
 
-use super::{COLUMNS_MAX, Sheet, unescape_formulas};
+use super::{COLUMNS_MAX, Sheet, unescape_console_formulas};
 
-/// Limits the search for a closing quote, which keeps reading linear. A CSR fits several times.
+/// Limits a row with line breaks, which keeps reading linear. A CSR fits several times.
 const MULTILINE_BYTES_MAX: usize = 8 << 10;
 
 /// A position between two rows.
@@ -17,7 +17,8 @@ pub struct Cursor {
 pub struct Row {
     /// The line on which the row starts, from 1.
     pub line: usize,
-    /// The trimmed cells. `None` if a quote is not closed.
+    pub last_line: usize,
+    /// The trimmed cells. `None` if a quote is not closed, or if it may enclose other rows.
     pub cells: Option<Vec<String>>,
 }
 
@@ -34,37 +35,55 @@ impl Sheet {
             let rest = self.text.get(cursor.offset..)?;
             let first_line = rest.lines().next()?;
             let row = split_row(first_line, self.delimiter())
-                .or_else(|| self.split_multiline(rest, columns));
+                .or_else(|| self.split_multiline(rest, first_line));
             let bytes = row.as_ref().map_or(first_line.len(), |row| row.bytes);
 
             let line = cursor.lines_read + 1;
-            cursor.lines_read += rest.get(..bytes)?.split('\n').count();
+            let text = rest.get(..bytes)?;
+            cursor.lines_read += text.split('\n').count();
             cursor.offset += bytes + 1;
 
-            let cells = row.map(|row| row.cells);
+            let cells = row
+                .filter(|_| !self.may_enclose_rows(text, columns))
+                .map(|row| row.cells);
             let is_empty = cells
                 .as_ref()
                 .is_some_and(|cells| cells.iter().all(String::is_empty));
             let is_directive = line == 1 && first_line.starts_with("sep=");
             if !is_empty && !is_directive {
-                return Some(Row { line, cells });
+                return Some(Row {
+                    line,
+                    last_line: cursor.lines_read,
+                    cells,
+                });
             }
         }
     }
 
-    /// Reads a row with line breaks in its cells, unless its lines look like rows of their own.
-    fn split_multiline(&self, text: &str, columns: usize) -> Option<Split> {
-        let window = text.get(..text.floor_char_boundary(MULTILINE_BYTES_MAX))?;
+    /// Reads a row with line breaks in its cells.
+    fn split_multiline(&self, text: &str, first_line: &str) -> Option<Split> {
+        // Only a line with an open quote starts a search, and the next such line ends it.
+        split_row(&format!("{first_line}\""), self.delimiter())?;
+        let cell_end = first_line.len() + closing_quote(text.get(first_line.len()..)?)?;
+
+        let window = text.get(..text.floor_char_boundary(cell_end + MULTILINE_BYTES_MAX))?;
         let row = split_row(window, self.delimiter())?;
         let is_truncated = row.bytes == window.len() && window.len() < text.len();
+        (!is_truncated).then_some(row)
+    }
 
-        let lines = window.get(..row.bytes)?.lines();
-        let line_count = lines.clone().count();
+    /// Whether two stray quotes could have joined several rows into `text`.
+    fn may_enclose_rows(&self, text: &str, columns: usize) -> bool {
+        let line_count = text.lines().count();
+        if line_count < 2 {
+            return false;
+        }
+
         let is_full = |line: &&str| line.split(self.delimiter()).count() >= columns;
         // With two columns, the second line of an address would pass for a row.
-        let swallows_rows =
-            lines.filter(is_full).count() * 2 > line_count && (columns != 2 || line_count > 2);
-        (!is_truncated && !swallows_rows).then_some(row)
+        let swallows_rows = text.lines().filter(is_full).count() * 2 > line_count
+            && (columns != 2 || line_count > 2);
+        swallows_rows || text.len() > MULTILINE_BYTES_MAX
     }
 }
 
@@ -82,7 +101,7 @@ fn split_row(text: &str, delimiter: char) -> Option<Split> {
             rest = after;
             cell.to_owned()
         };
-        cells.push(unescape_formulas(cell.trim()));
+        cells.push(unescape_console_formulas(cell.trim()));
 
         if rest.is_empty() || rest.starts_with('\n') {
             let bytes = text.len() - rest.len();

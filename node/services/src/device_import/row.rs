@@ -36,6 +36,8 @@ use crate::{
 
 /// The origin of the certificates, and the method in the provisioning log.
 const ORIGIN: &str = "device-import";
+/// Covers the time and the two IDs that [`mark_enrolled`] writes.
+const MARKER_BYTES_MAX: usize = 128;
 
 /// The authorized effect of a row.
 #[derive(Clone)]
@@ -82,7 +84,8 @@ fn valid_row(row: &DeviceRow) -> Result<&ValidRow, ServiceError> {
 }
 
 /// Returns the row's patch without a change to an enrollment marker, which protects the ID from claims.
-fn patch_keeping_marker(row: &ValidRow, stored: &Attributes) -> Result<String, ServiceError> {
+/// It also omits a location that the device already reports, which would override later reports.
+fn effective_patch(row: &ValidRow, stored: &Attributes) -> Result<String, ServiceError> {
     let mut patch: Value = serde_json::from_slice(&row.patch).map_err(internal_error)?;
     // A marker starts with its date.
     let has_marker = stored
@@ -92,7 +95,28 @@ fn patch_keeping_marker(row: &ValidRow, stored: &Attributes) -> Result<String, S
     if has_marker && let Some(Value::Object(attributes)) = patch.get_mut("attributes") {
         attributes.remove(ENROLLMENT_ATTRIBUTE);
     }
+
+    if let Some(Value::Object(location)) = patch.get_mut("location") {
+        for (name, fixed) in [
+            ("zone", &stored.location.zone),
+            ("floor", &stored.location.floor),
+        ] {
+            if fixed.is_none()
+                && location.get(name).and_then(Value::as_str) == stored.derived.first(name)
+            {
+                location.remove(name);
+            }
+        }
+    }
     Ok(patch.to_string())
+}
+
+/// Without its marker, a device would get another certificate from each import.
+fn check_marker_fits(attributes: &Attributes) -> Result<(), ServiceError> {
+    let patch = json!({ "attributes": { ENROLLMENT_ATTRIBUTE: "0".repeat(MARKER_BYTES_MAX) } });
+    attributes.patched(&patch.to_string().into()).map(drop).map_err(|error| {
+invalid(format!("a certificate needs room for the attribute `{ENROLLMENT_ATTRIBUTE}` ({error}): remove another attribute"))
+})
 }
 
 /// Returns the import that [`mark_enrolled`] recorded.
@@ -183,7 +207,7 @@ impl<'a> RowImporter<'a> {
         let before = current
             .map(|device| device.record.attributes.clone())
             .unwrap_or_default();
-        let patch = patch_keeping_marker(row, &before)?;
+        let patch = effective_patch(row, &before)?;
         let next = before
             .patched(&patch.clone().into())
             .map_err(|error| invalid(error.to_string()))?;
@@ -202,6 +226,7 @@ impl<'a> RowImporter<'a> {
             CertificateMode::All => true,
         };
         if needs_certificate {
+            check_marker_fits(&next)?;
             grantor.check_certificate(&row.device, current, &next, &[])?;
             self.services
                 .issuer
@@ -467,4 +492,27 @@ async fn may_issue(
         &[],
     );
     Ok(grant.is_ok() && Scope(permissions.scope(Area::Devices, Verb::Write)).contains(&device))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reported_zone_does_not_become_fixed() {
+        let row = ValidRow {
+            device: DeviceId::parse("a").unwrap(),
+            patch: r#"{"location":{"zone":"dock"}}"#.into(),
+            csr: None,
+        };
+        let mut stored = Attributes::default();
+        stored
+            .derived
+            .fields
+            .insert("zone".to_owned(), vec!["dock".to_owned()]);
+        assert!(!effective_patch(&row, &stored).unwrap().contains("dock"));
+
+        stored.location.zone = Some("yard".to_owned());
+        assert!(effective_patch(&row, &stored).unwrap().contains("dock"));
+    }
 }

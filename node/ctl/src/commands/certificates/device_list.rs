@@ -4,9 +4,10 @@ use anyhow::{Result, anyhow, bail};
 use serde::Deserialize;
 use umbel_core::{
     device_import::{
-        self, CERTAIN_ID_HEADERS, CSR_HEADERS, ID_HEADERS, find_header, is_summary_label,
+        self, CERTAIN_ID_HEADERS, CSR_HEADERS, HARDWARE_ID_HEADERS, ID_HEADERS, find_header,
+        is_summary_label,
     },
-    spreadsheet::{Record, Sheet, unescape_formulas},
+    spreadsheet::{Record, Sheet, unescape_console_formulas},
     text,
 };
 
@@ -85,8 +86,10 @@ impl Columns {
     fn from_header(record: &Record, is_first: bool) -> Option<Self> {
         let names = record.fields();
         let find = |headers: &[&str]| find_header(&names, headers);
-        let id = find(&ID_HEADERS);
         let csr = find(&CSR_HEADERS);
+        // The name in a CSR takes precedence over a hardware address.
+        let id = find(&ID_HEADERS)
+            .filter(|index| csr.is_none() || find(&HARDWARE_ID_HEADERS) != Some(*index));
         let is_certain = find(&CERTAIN_ID_HEADERS).is_some() || id.and(csr).is_some();
         (is_certain || is_first && id.or(csr).is_some()).then_some(Self { id, csr })
     }
@@ -184,7 +187,7 @@ fn read_table<'a>(
             .fields()
             .into_iter()
             .map(str::trim)
-            .map(unescape_formulas)
+            .map(unescape_console_formulas)
             .collect();
         if !has_warned && let Some(warning) = fields.group_warning(record.line, &cells) {
             print_error(warning);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 use umbel_core::{
-    spreadsheet::{Record, Sheet, unescape_formulas},
+    spreadsheet::{Record, Sheet, unescape_console_formulas},
     text,
 };
 use utoipa::ToSchema;
@@ -63,7 +63,7 @@ fn rows(file: &[u8]) -> Result<Vec<CsvRow>, String> {
             .fields()
             .into_iter()
             .map(str::trim)
-            .map(unescape_formulas)
+            .map(unescape_console_formulas)
             .collect(),
     };
     sheet.records().map(|record| record.map(row)).collect()

@@ -263,6 +263,22 @@ async fn a_repeated_import_keeps_enrollment_markers_and_blocked_certificates() {
     );
 }
 
+#[tokio::test]
+async fn a_certificate_needs_room_for_the_enrollment_marker() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    let names: Vec<_> = (0..50).map(|number| format!("c{number}")).collect();
+    let cells = names.join(",");
+    let file = format!("id,{cells}\na,{cells}");
+
+    assert_eq!(
+        admin.counts("certificates=missing", &file).await["failed"],
+        1
+    );
+    assert_eq!(admin.counts("", &file).await["created"], 1);
+}
+
 /// Interrupts its import in the middle of a batch, as an expired lease does.
 struct InterruptingCaller {
     services: Arc<Services>,
