@@ -180,6 +180,10 @@ test('a spreadsheet is previewed, and its keys are available after leaving the p
   await expectAccessible(page);
   expect(await gates(api)).toEqual(['gate-1']);
 
+  const preview = page.waitForResponse(/device-import-preview.*allow_site_moves=true/);
+  await page.getByLabel('Allow moves out of edge sites').check();
+  expect((await preview).status()).toBe(200);
+
   // Another user creates one of the devices after the preview.
   await api.put('devices/gate-3', { site: 'quay' });
   await page.getByLabel('Issue certificates').selectOption('all');

@@ -8,7 +8,7 @@ export function download(name: string, parts: BlobPart[], type: string): void {
 }
 
 /** A spreadsheet that splits at another separator ignores the quotes, so a formula can start after any separator. */
-const FORMULA_START = /(?<=^|[,;|\t\r\n])(?=[\s"]*[=+\-@])|^(?=[\t\r])/g;
+const FORMULA_START = /(?<=^|[,;|\t\r\n])(?=[\s"']*[=+\-@])|^(?=[\t\r])/g;
 
 /** One line of CSV (RFC 4180). Text that a spreadsheet would run as a formula gets an apostrophe as a prefix. */
 export function csvLine(cells: string[]): string {

@@ -4,7 +4,7 @@
   import { csvLine, download } from '$lib/download';
   import { plural } from '$lib/format';
   import { Dialog, Field } from '$lib/ui';
-  import type { Column, Device } from './columns';
+  import { exportHeader, type Column, type Device } from './columns';
   import type { Filter } from './list.svelte';
 
   let { filter, columns, onclose }: { filter: Filter; columns: [string, Column][]; onclose: () => void } = $props();
@@ -18,10 +18,10 @@
     const isCsv = format === 'csv';
     const line = (device: Device) =>
       isCsv
-        ? csvLine([device.id, ...columns.map(([, column]) => column.text(device) ?? '')])
+        ? csvLine([device.id, ...columns.map(([, column]) => (column.exported ?? column.text)(device) ?? '')])
         : `${JSON.stringify(device)}\n`;
     // Excel needs the byte-order mark to detect UTF-8.
-    const parts: BlobPart[] = isCsv ? ['\uFEFF', csvLine(['id', ...columns.map(([name]) => name)])] : [];
+    const parts: BlobPart[] = isCsv ? ['\uFEFF', csvLine(['id', ...columns.map(([name]) => exportHeader(name))])] : [];
     let cursor: string | undefined;
     done = 0;
     do {

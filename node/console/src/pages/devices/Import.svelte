@@ -18,8 +18,13 @@
   let file = $state.raw<File>();
   let certificates = $state('none');
   let validFor = $state('');
+  let allowsSiteMoves = $state(false);
   let opened = $state<string>();
-  const query = $derived({ certificates, valid_for: (certificates !== 'none' && validFor) || undefined });
+  const query = $derived({
+    certificates,
+    valid_for: (certificates !== 'none' && validFor) || undefined,
+    allow_site_moves: allowsSiteMoves || undefined,
+  });
   const scope = $derived(session.scope('devices', 'write'));
 
   const upload = (chosen: File) => ({
@@ -95,6 +100,10 @@
       </Field>
       {#if certificates !== 'none'}<ValidityField bind:value={validFor} />{/if}
     </div>
+    <label class="row">
+      <input type="checkbox" bind:checked={allowsSiteMoves} />
+      Allow moves out of edge sites. A site deletes the events and recordings of a device that leaves.
+    </label>
     {#if scope !== '*'}<p class="notice info">Rows that do not match your scope <code>{scope}</code> will fail.</p>{/if}
     <Loaded of={preview}>
       {#snippet children(value)}

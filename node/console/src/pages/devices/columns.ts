@@ -7,9 +7,28 @@ export interface Column {
   label: string;
   /** Minimum width in pixels. */
   width: number;
-  /** The value as it appears in an export. */
   text: (device: Device) => string | null | undefined;
+  /** The value in an export. Default: `text`. */
+  exported?: (device: Device) => string;
   isTime?: boolean;
+}
+
+const IMPORTABLE = ['type', 'site', 'region', 'zone', 'groups', 'tags'];
+
+/** An import ignores the columns with the prefix `status.`. */
+export const exportHeader = (name: string): string => (IMPORTABLE.includes(name) ? name : `status.${name}`);
+
+const tagPairs = (tags: Device['tags']): string =>
+  Object.entries(tags)
+    .map(([name, value]) => `${name}=${value}`)
+    .join(' ');
+
+/** Uses JSON if an import could misread `NAME=VALUE` pairs. */
+export function exportTags(tags: Device['tags']): string {
+  const isPlain = Object.entries(tags)
+    .flat()
+    .every((text) => /^[\w.:/@#-]+$/.test(text));
+  return isPlain ? tagPairs(tags) : JSON.stringify(tags);
 }
 
 export const COLUMNS: Record<string, Column> = {
@@ -28,10 +47,8 @@ export const COLUMNS: Record<string, Column> = {
   tags: {
     label: 'Tags',
     width: 200,
-    text: (device) =>
-      Object.entries(device.tags)
-        .map(([name, value]) => `${name}=${value}`)
-        .join(' '),
+    text: (device) => tagPairs(device.tags),
+    exported: (device) => exportTags(device.tags),
   },
   last_error: { label: 'Last error', width: 240, text: (device) => device.last_error?.message },
 };
