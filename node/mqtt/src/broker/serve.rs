@@ -59,6 +59,9 @@ impl Broker {
             PeerNotification::Home(home::SessionNotification::Ended(connection)) => {
                 self.connections.on_proxy_superseded(&connection);
             },
+            PeerNotification::Home(home::SessionNotification::Denied(connection, sequence)) => {
+                self.sessions.on_denied(&connection, sequence);
+            },
             PeerNotification::Home(home::SessionNotification::Policy(connection, rules)) => {
                 self.sessions
                     .set_policy(&connection, Arc::new(rules.into()));

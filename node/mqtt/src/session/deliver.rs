@@ -172,6 +172,14 @@ impl Session {
 
     /// Passes a shared message on to another member. For a durable session, its owner does that.
     fn skip_denied(&self, queued: &Queued) -> Result<(), Close> {
+        if queued.qos > Qos::AtMostOnce
+            && self
+                .connections
+                .return_denied(&self.mailbox, self.epoch, queued.sequence)
+        {
+            return self.skip_uncounted(queued, metrics::DropReason::NotAuthorized);
+        }
+
         let mut redelivery = queued.clone();
         let Some(share) = redelivery
             .share
@@ -189,6 +197,10 @@ impl Session {
     /// A message that is not sent counts as delivered (MQTT-3.1.2-25).
     fn skip(&self, queued: &Queued, reason: metrics::DropReason) -> Result<(), Close> {
         metrics::dropped(reason, 1);
+        self.skip_uncounted(queued, reason)
+    }
+
+    fn skip_uncounted(&self, queued: &Queued, reason: metrics::DropReason) -> Result<(), Close> {
         self.trace(|| {
             TraceInput::new(
                 TraceEvent::Dropped,

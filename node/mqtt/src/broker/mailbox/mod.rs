@@ -332,9 +332,7 @@ impl Mailbox {
         self.connected.store(false, Ordering::Release);
         state.gateway = None;
         state.window = 0;
-        if !state.has_shared_subscription() {
-            state.policy = None;
-        }
+        state.policy = None;
         self.busy.store(false, Ordering::Release);
 
         let lost = state

@@ -149,6 +149,8 @@ pub enum Picked {
     Taken(DeliveryOutcome),
     /// No member is eligible.
     Nobody,
+    /// Like `Nobody`, but the policy of a member denies the topic. Since 0.4.
+    Denied,
 }
 
 /// The scope of delivery to a device's subscriptions to its own topics.

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 use umbel_core::{
     ids::ClientId,
-    share::{self, MemberReadiness},
+    share::{self, MemberReadiness, OfferResult},
     topic::Filter,
 };
 
@@ -22,7 +22,6 @@ use super::{Sessions, redistribute::Leftover};
 use crate::broker::{
     delivery::{Delivery, cost},
     mailbox::Mailbox,
-    ticket::Outcome,
 };
 
 /// Time for which possibly sent messages stay with an offline member. Most clients reconnect by
@@ -137,6 +136,9 @@ impl Sessions {
     ) -> Option<u64> {
         let mut retry_after = None;
         let mut failed_groups = Vec::<Arc<Filter>>::new();
+        let mut denied_topics = BTreeSet::new();
+        let mut denied_after = None;
+        let mut has_progress = false;
         loop {
             // The page can become outdated during the offers.
             let generation = session.lock().outbound().read_generation();
@@ -150,35 +152,47 @@ impl Sessions {
 
                 let was_sent = session.lock().outbound().was_sent(row.sequence) && !row.is_unsent();
                 let must_keep = row.released || was_sent && may_reconnect;
+                let group_topic = (Arc::clone(&filter), row.message.topic.clone());
                 if must_keep
                     || deleting.contains(&row.sequence)
                     || !share::should_reassign(row.qos, was_sent)
                     || failed_groups.contains(&filter)
+                    || denied_topics.contains(&group_topic)
                 {
                     continue;
                 }
-                if !self.offer_row(session, row, &filter, generation).await {
+
+                let result = self.offer_row(session, row, &filter, generation).await;
+                if result == OfferResult::Taken {
+                    has_progress = true;
+                } else if result == OfferResult::Denied {
+                    denied_after = denied_after.or(Some(previous));
+                    denied_topics.insert(group_topic);
+                } else {
                     retry_after = retry_after.or(Some(previous));
                     failed_groups.push(filter);
                 }
             }
 
             if is_last || session.readiness() != MemberReadiness::Offline {
-                return retry_after;
+                // A busy member may be allowed the denied rows. Without progress, they wait for the next pass.
+                let denied_after = denied_after.filter(|_| has_progress);
+                return retry_after.into_iter().chain(denied_after).min();
             }
+            tokio::task::coop::consume_budget().await;
         }
     }
 
-    /// Offers one message. On false, it and the later messages of its group stay queued.
+    /// Offers one message. It stays queued unless the result is `Taken`.
     async fn offer_row(
         &self,
         session: &Arc<Mailbox>,
         row: Delivery,
         filter: &Filter,
         read_generation: u64,
-    ) -> bool {
+    ) -> OfferResult {
         let Some(permit) = self.begin_reassignment(session) else {
-            return false;
+            return OfferResult::Unavailable;
         };
         let sequence = row.sequence;
         let size = cost(&row.message);
@@ -189,18 +203,17 @@ impl Sessions {
                 || state.outbound().read_generation() != read_generation
                 || !state.outbound().try_reassign_row(sequence, size)
             {
-                return false;
+                return OfferResult::Unavailable;
             }
         }
 
-        if self
+        let result = self
             .routing
             .offer_to_free_member(&row.message, filter)
-            .await
-            == Outcome::Done
-        {
+            .await;
+        if result == OfferResult::Taken {
             self.delete_reassigned(session, sequence, permit);
-            return true;
+            return result;
         }
 
         let has_returned = {
@@ -218,7 +231,7 @@ impl Sessions {
                 Leftover::with_row(row, session, sequence).keep_for_session(),
             ]);
         }
-        false
+        result
     }
 }
 

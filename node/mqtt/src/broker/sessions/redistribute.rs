@@ -269,15 +269,16 @@ impl Sessions {
             return Some(Outcome::NoMatch);
         }
 
-        let filter = &delivery.share.as_ref()?.filter;
+        let share = delivery.share.as_ref()?;
         let outcome = self
             .routing
-            .redeliver_shared(&delivery.message, filter)
+            .redeliver_shared(&delivery.message, &share.filter)
             .await;
         let is_stopping = self.routing.shared_backups.is_stopping();
+        let has_copy = leftover.row.is_some() || share.backup.is_some();
         match outcome {
-            // The row stays for the shard's next owner.
-            Outcome::NoMatch if is_stopping && leftover.row.is_some() => Some(Outcome::Unavailable),
+            // The shard's next owner, or the node with the backup, continues.
+            Outcome::NoMatch if is_stopping && has_copy => Some(Outcome::Unavailable),
             Outcome::NoMatch if leftover.is_kept_for_session() => None,
             Outcome::NoMatch => {
                 // All messages of a group share one timeout while it has no member.
@@ -455,6 +456,7 @@ impl Sessions {
 /// Redistributes the messages of one group.
 async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) {
     let mut orphaned_since = None;
+    let mut dropped = 0_usize;
     for leftover in leftovers {
         let started_at = Instant::now();
         loop {
@@ -474,9 +476,11 @@ async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) 
                 },
             };
 
-            if outcome.is_some() {
+            if let Some(outcome) = outcome {
+                dropped += usize::from(outcome == Outcome::NoMatch);
                 sessions.leftovers.remove(&leftover);
                 let backup = leftover.delivery.share.and_then(|share| share.backup);
+                let backup = backup.filter(|_| outcome != Outcome::Unavailable);
                 sessions
                     .routing
                     .release_backups(backup.into_iter().collect());
@@ -487,5 +491,12 @@ async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) 
             let delay = (started_at.elapsed() / 10).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
             time::sleep(delay).await;
         }
+    }
+
+    if dropped > 0 {
+        tracing::warn!(
+            messages = dropped,
+            "dropped shared subscription messages that expired or had no member to receive them"
+        );
     }
 }

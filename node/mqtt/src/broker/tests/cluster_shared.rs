@@ -458,3 +458,41 @@ async fn a_will_reaches_a_group_that_the_restarted_gateway_learns_of_late() {
     let mut member = net.connect(1, durable("member")).await;
     assert_eq!(payloads_of(&mut member, 1).await, ["1"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_backlog_of_the_only_clean_member_survives_the_shutdown_of_its_node() {
+    let mut net = TestCluster::new(3).await;
+    let mut worker = net.connect(2, connect_as("worker", V5)).await;
+    subscribe(&mut worker, "$share/g/a", Qos::AtLeastOnce).await;
+    net.converged().await;
+    publish_ok(&net, 1, "a", "job", Qos::AtLeastOnce).await;
+
+    worker.lose_connection().await;
+    net.broker(2).finish().await;
+    assert_eq!(net.broker(1).backup_count(), 1);
+
+    let mut other = net.connect(3, connect_as("other", V5)).await;
+    subscribe(&mut other, "$share/g/a", Qos::AtLeastOnce).await;
+    net.kill(2, 3);
+    assert_eq!(payloads_of(&mut other, 1).await, ["job"]);
+}
+
+/// A later message could overtake a second offer.
+#[tokio::test(start_paused = true)]
+async fn the_only_member_gets_one_offer_per_message_while_it_is_busy() {
+    let net = TestCluster::new(2).await;
+    let mut worker = net
+        .connect(2, connect_as("worker", V5).receive_maximum(1))
+        .await;
+    subscribe(&mut worker, "$share/g/a", Qos::AtLeastOnce).await;
+    net.converged().await;
+    publish_ok(&net, 1, "a", "1", Qos::AtLeastOnce).await;
+    assert_eq!(payloads_of(&mut worker, 1).await, ["1"]);
+    sleep_briefly().await;
+
+    let sent_before = net.sent_count();
+    for _ in 0..10 {
+        publish_ok(&net, 1, "a", "next", Qos::AtLeastOnce).await;
+    }
+    assert!(net.sent_count() - sent_before < 20);
+}

@@ -8,7 +8,7 @@ use umbel_core::{
 use super::{
     fixture::{Fixture, V5, connect_as},
     homes::{durable, subscribe},
-    net::{TestCluster, message, payloads_of},
+    net::{TestCluster, message, payloads_of, sleep_briefly},
 };
 
 const GROUP: &str = "$share/g/orders/#";
@@ -84,4 +84,69 @@ async fn a_queued_message_goes_to_another_member_after_a_policy_change() {
     session.set_policy(limited().compile(&Context::new(session.client().clone())));
     assert!(member.payloads().is_empty());
     assert_eq!(payloads_of(&mut worker, 1).await, ["1"]);
+}
+
+#[tokio::test]
+async fn an_offline_member_gets_the_messages_of_a_newly_permitted_topic() {
+    let net = TestCluster::new(2).await;
+    let name = net.name_at(2, "member");
+    let mut member = net.connect(2, durable(&name).policy(limited())).await;
+    subscribe(&mut member, GROUP, Qos::AtLeastOnce).await;
+    member.disconnect().await;
+    net.converged().await;
+
+    publish(&net, 1, Qos::AtLeastOnce).await;
+
+    let mut member = net.connect(2, durable(&name)).await;
+    assert_eq!(payloads_of(&mut member, 1).await, ["1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pushed_message_goes_to_another_member_after_a_policy_change() {
+    for gateway in [1, 2] {
+        for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
+            let net = TestCluster::new(2).await;
+            let mut member = net
+                .connect(gateway, durable(&net.name_at(2, "member")))
+                .await;
+            subscribe(&mut member, GROUP, qos).await;
+            net.converged().await;
+            publish(&net, 1, qos).await;
+            sleep_briefly().await;
+            let mut worker = net.connect(1, connect_as("worker", V5)).await;
+            subscribe(&mut worker, GROUP, qos).await;
+
+            let session = member.session.as_mut().expect("connected");
+            session.set_policy(limited().compile(&Context::new(session.client().clone())));
+
+            assert!(member.payloads().is_empty());
+            assert_eq!(payloads_of(&mut worker, 1).await, ["1"]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_denied_message_does_not_block_the_backlog_of_an_offline_member() {
+    for gateway in [1, 2] {
+        let net = TestCluster::new(2).await;
+        let name = net.name_at(2, "member");
+        let mut member = net.connect(2, durable(&name)).await;
+        subscribe(&mut member, GROUP, Qos::AtLeastOnce).await;
+        member.disconnect().await;
+        net.converged().await;
+        publish(&net, 1, Qos::AtLeastOnce).await;
+        let permitted = message("orders/plain", "2", Qos::AtLeastOnce);
+        assert_eq!(net.broker(1).publish_external(permitted).await, Ok(()));
+
+        let mut worker = net
+            .connect(gateway, connect_as("worker", V5).policy(limited()))
+            .await;
+        subscribe(&mut worker, GROUP, Qos::AtLeastOnce).await;
+        net.converged().await;
+        net.broker(2).sweep();
+        assert_eq!(payloads_of(&mut worker, 1).await, ["2"]);
+
+        let mut member = net.connect(2, durable(&name)).await;
+        assert_eq!(payloads_of(&mut member, 1).await, ["1"]);
+    }
 }

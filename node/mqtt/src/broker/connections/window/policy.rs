@@ -50,6 +50,38 @@ impl Connections {
         }
     }
 
+    /// Returns a denied message to the owner, which reassigns it or counts it as dropped. Call before
+    /// its acknowledgment. Returns false if the owner was not notified.
+    pub(crate) fn return_denied(
+        &self,
+        proxy: &Mailbox,
+        epoch: SessionEpoch,
+        sequence: u64,
+    ) -> bool {
+        let Some(state) = proxy.lock_as(epoch) else {
+            return false;
+        };
+        let Some(link) = &state.link else {
+            return false;
+        };
+        let owner = link.node;
+        let is_group_member = link.is_group_member;
+        drop(state);
+
+        let connection = ConnectionRef {
+            client: proxy.client().clone(),
+            epoch,
+        };
+        if owner == self.common.nodes.me() {
+            self.sessions.on_denied(&connection, sequence);
+            return true;
+        }
+        let notification = SessionNotification::Denied(connection, sequence);
+        is_group_member
+            && self.common.nodes.oldest_release() >= Release::V0_4
+            && self.sessions.notify_peer(owner, notification).is_ok()
+    }
+
     pub(super) fn rules_for_owner(&self, state: &State) -> Option<ReceiveRules> {
         let is_needed = state.link.as_ref()?.is_group_member
             && self.common.nodes.oldest_release() >= Release::V0_4;

@@ -11,7 +11,7 @@ use tokio::time::{self, Instant};
 use umbel_core::{
     ids::NodeId,
     message::{Message, Qos},
-    share::{MemberPlacement, MemberReadiness, MemberSearch, SearchOutcome},
+    share::{MemberPlacement, MemberReadiness, MemberSearch, OfferResult, SearchOutcome},
     topic::Filter,
 };
 
@@ -271,28 +271,27 @@ impl Routing {
     }
 
     /// Offers a message that is queued for one member to another that is connected and not busy.
+    /// Returns `Taken`, `Denied` or `NoMember`.
     pub(crate) async fn offer_to_free_member(
         self: &Arc<Self>,
         message: &Arc<Message>,
         filter: &Filter,
-    ) -> Outcome {
+    ) -> OfferResult {
         let envelope = self.new_envelope(message, RetryPolicy::Reassigned);
         let mut search = MemberSearch::default();
         let placements = self.locate_members(filter).placements;
         search.begin(&placements, self.router.next_turn());
+
+        let mut combined = OfferResult::NoMember;
         while let Some(step) = search.next_step()
             && step.1 == MemberReadiness::Free
         {
-            self.offer(&envelope, filter, step, &mut search).await;
+            let result = self.offer(&envelope, filter, step, &mut search).await;
+            if matches!(result, OfferResult::Taken | OfferResult::Denied) {
+                combined = result;
+            }
         }
-
-        match search.outcome() {
-            SearchOutcome::Taken => Outcome::Done,
-            SearchOutcome::NoMember
-            | SearchOutcome::Full
-            | SearchOutcome::Undecided
-            | SearchOutcome::Unconfirmed => Outcome::NoMatch,
-        }
+        combined
     }
 
     /// Offers a message until a member accepts it, no member exists or the timeout expires.
@@ -311,7 +310,11 @@ impl Routing {
             let lookup = self.locate_members(filter);
             search.begin(&lookup.placements, self.router.next_turn());
             while let Some(step) = search.next_step() {
-                self.offer(envelope, filter, step, search).await;
+                // A location prefers its free members itself. With two offers to the only location,
+                // a later message could overtake this one.
+                if lookup.placements.len() > 1 || step.1 != MemberReadiness::Free {
+                    self.offer(envelope, filter, step, search).await;
+                }
             }
 
             let failure = match search.outcome() {

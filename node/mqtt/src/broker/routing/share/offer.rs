@@ -161,7 +161,7 @@ impl Routing {
         filter: &Filter,
         (location, worst_readiness): (MemberLocation, MemberReadiness),
         search: &mut MemberSearch<MemberLocation>,
-    ) {
+    ) -> OfferResult {
         let offer_to = |dest| Offer {
             routing: self,
             envelope,
@@ -172,7 +172,7 @@ impl Routing {
         if let MemberLocation::Remote(dest) = location {
             let result = offer_to(dest).send_with_backup().await;
             search.record_result(worst_readiness, continue_if_never_resent(envelope, result));
-            return;
+            return result;
         }
 
         let node_id = self.common.nodes.me();
@@ -192,9 +192,11 @@ impl Routing {
                     },
                 },
                 LocalOffer::Full => OfferResult::Full,
-                LocalOffer::NoMember | LocalOffer::Denied => OfferResult::NoMember,
+                LocalOffer::NoMember => OfferResult::NoMember,
+                LocalOffer::Denied => OfferResult::Denied,
             };
         search.record_result(worst_readiness, continue_if_never_resent(envelope, result));
+        result
     }
 
     /// Offers a message to local members that satisfy `is_eligible` and are at least as ready as
@@ -245,7 +247,8 @@ impl Routing {
         member: Receiver,
     ) -> LocalOffer {
         let mailbox = Arc::clone(&member.mailbox);
-        if mailbox.lock().denies(&envelope.message.topic) {
+        // Policy changes do not reach an offline member. Its rows are authorized when it returns.
+        if mailbox.is_connected() && mailbox.lock().denies(&envelope.message.topic) {
             return LocalOffer::Denied;
         }
         let dest = if mailbox.is_durable() {
@@ -314,6 +317,7 @@ const fn to_offer_result(outcome: Outcome) -> OfferResult {
 fn evaluate_response(response: Result<&PeerResponse, &PeerError>) -> OfferResult {
     match response {
         Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Nobody))) => OfferResult::NoMember,
+        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Denied))) => OfferResult::Denied,
         Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Taken(outcome)))) => {
             to_offer_result((*outcome).into())
         },

@@ -7,7 +7,7 @@ use umbel_core::{
     cluster::Release,
     ids::NodeId,
     message::Qos,
-    share::MemberReadiness,
+    share::{MemberReadiness, OfferResult},
     topic::{Filter, Limits},
 };
 
@@ -34,6 +34,7 @@ impl Routing {
             Err(reason) => return Box::pin(std::future::ready(Err(reason))),
         };
 
+        let reports_denial = self.common.nodes.oldest_release() >= Release::V0_4;
         Box::pin(async move {
             Ok(RouteResponse::Picked(match offer {
                 LocalOffer::Accepted(_, pending) => match pending.outcome().await {
@@ -45,6 +46,7 @@ impl Routing {
                     | Outcome::Unavailable) => Picked::Taken(outcome.into()),
                 },
                 LocalOffer::Full => Picked::Taken(DeliveryOutcome::QuotaExceeded),
+                LocalOffer::Denied if reports_denial => Picked::Denied,
                 LocalOffer::NoMember | LocalOffer::Denied => Picked::Nobody,
             }))
         })
@@ -61,9 +63,12 @@ impl Routing {
         };
         let routing = Arc::clone(self);
         drop(start(Box::pin(async move {
-            let outcome = routing.offer_to_free_member(&pick.message, &filter).await;
-            metrics::dropped(DropReason::NotAuthorized, (outcome != Outcome::Done).into());
-            outcome
+            let result = routing.offer_to_free_member(&pick.message, &filter).await;
+            metrics::dropped(
+                DropReason::NotAuthorized,
+                (result != OfferResult::Taken).into(),
+            );
+            Outcome::Done
         })));
     }
 

@@ -166,6 +166,37 @@ impl Sessions {
         next
     }
 
+    /// Handles a message that the client's policy denied after its push.
+    pub(crate) fn on_denied(&self, connection: &ConnectionRef, sequence: u64) {
+        match self.take_back_shared(connection, sequence) {
+            Some(leftover) => self.redistribute(vec![leftover]),
+            None => metrics::dropped(DropReason::NotAuthorized, 1),
+        }
+    }
+
+    /// Takes a message out of the in-flight window if another member may get it. Reads the disk.
+    fn take_back_shared(&self, connection: &ConnectionRef, sequence: u64) -> Option<Leftover> {
+        let session = self.durable.get(&connection.client)?;
+        if !session.lock().outbound_if_any()?.has_shared_rows() {
+            return None;
+        }
+        let (mut rows, _) = self.read_queue(&session, sequence.checked_sub(1)?, 1);
+        let row = rows
+            .pop()
+            .filter(|row| row.sequence == sequence && row.share.is_some())?;
+
+        let mut state = session.lock_as(connection.epoch)?;
+        let outbound = state.outbound_if_any()?;
+        if !outbound.awaits_release(sequence)
+            || !should_reassign(row.qos, outbound.was_sent(sequence))
+        {
+            return None;
+        }
+        outbound.reassign_inflight(sequence);
+        drop(state);
+        Some(Leftover::with_row(row, &session, sequence))
+    }
+
     fn push_local(
         &self,
         proxy: &Mailbox,
