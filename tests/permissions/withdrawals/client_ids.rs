@@ -28,6 +28,29 @@ fn credential_device_and_client_id_stay_apart() {
     a_claim_provisions_new_devices_only(&platform);
     groups_allow_more_only_on_request(&platform);
     policies_read_the_subject_but_no_forged_address(&platform);
+    sessions_end_with_their_user(&platform);
+}
+
+fn sessions_end_with_their_user(platform: &Platform) {
+    let resumes = |client: &Client| {
+        eventually(format!("{client} connects"), || {
+            client.connect_persistent().ok()
+        })
+        .is_resumed
+    };
+    let first = platform.enroll(C::Password, T::Tls);
+    let second = platform.enroll(C::Password, T::Tls);
+    let path = format!("users/{}", first.name);
+    assert!(!resumes(&first));
+
+    platform.api("DELETE", &path, &Value::Null);
+    platform.put(&path, &json!({"roles": ["mqtt"], "password": first.secret}));
+    assert!(!resumes(&first));
+    assert!(resumes(&first));
+
+    assert_refused(&second.with_id(&first.id), "client ID belongs to");
+    platform.api("DELETE", &path, &Value::Null);
+    assert!(!resumes(&second.with_id(&first.id)));
 }
 
 fn allow_everything(platform: &Platform, client: &Client) {

@@ -35,6 +35,7 @@ impl<S: Read + Write> Stream for S {}
 pub(super) struct Connection {
     stream: Box<dyn Stream>,
     is_websocket: bool,
+    pub(super) is_resumed: bool,
     /// The unread bytes of the current WebSocket frame.
     frame_left: usize,
 }
@@ -120,6 +121,16 @@ impl Client {
 
     /// The error has the reason string of the CONNACK.
     pub(super) fn connect(&self) -> Result<Connection, String> {
+        // A clean start with a user name and a password, and no keep-alive.
+        self.connect_with(&[5, 0xc2, 0, 0, 0])
+    }
+
+    /// Opens or resumes a session that lasts for an hour.
+    pub(super) fn connect_persistent(&self) -> Result<Connection, String> {
+        self.connect_with(&[5, 0xc0, 0, 0, 5, 0x11, 0, 0, 0x0e, 0x10])
+    }
+
+    fn connect_with(&self, header: &[u8]) -> Result<Connection, String> {
         let socket = TcpStream::connect(self.server).unwrap();
         socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
@@ -140,10 +151,9 @@ impl Client {
                 .ok_or("no upgrade")?;
         }
 
-        // A clean start with a user name and a password, and no keep-alive.
         let body = [
             string("MQTT"),
-            vec![5, 0xc2, 0, 0, 0],
+            header.to_vec(),
             string(&self.id),
             string(&self.name),
             string(&self.secret),
@@ -153,7 +163,10 @@ impl Client {
             .ok_or("no CONNACK")?
             .as_slice()
         {
-            [0x20, _, 0, ..] => Ok(connection),
+            [0x20, flags, 0, ..] => Ok(Connection {
+                is_resumed: *flags == 1,
+                ..connection
+            }),
             other => Err(String::from_utf8_lossy(other).into_owned()),
         }
     }
@@ -164,6 +177,7 @@ impl Connection {
         Self {
             stream: Box::new(stream),
             is_websocket: false,
+            is_resumed: false,
             frame_left: 0,
         }
     }

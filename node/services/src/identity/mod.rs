@@ -24,6 +24,7 @@ mod authenticator;
 mod ca_scope;
 mod callers;
 mod claim;
+mod deleted_users;
 mod dependencies;
 mod external;
 mod first_use;
@@ -421,6 +422,9 @@ impl AccessControl {
         {
             return Err(AuthError::BadCredentials);
         }
+
+        let cleanup = Box::pin(self.end_session_of_deleted_user(&client)).await;
+        cleanup.map_err(|_unavailable| AuthError::Busy)?;
 
         let fingerprint = hash.map(permissions::password_fingerprint);
         let credential = Credential::Password {

@@ -16,6 +16,7 @@ use umbel_core::{
 };
 
 use super::{
+    deleted_users::DeletedUsers,
     dependencies::{Dependency, Invalidations},
     settings::{IdentitySettings, UserPolicy},
 };
@@ -43,6 +44,7 @@ pub(super) struct PolicyResolver {
     catalog_policies: RwLock<Arc<CatalogPolicies>>,
     /// The principals of changed users and tokens, and whether the password was replaced.
     account_changes: Mutex<BTreeMap<String, bool>>,
+    pub(super) deleted_users: DeletedUsers,
 }
 
 /// Policies and accounts parsed from the catalog.
@@ -77,6 +79,7 @@ impl PolicyResolver {
             users: users.collect(),
             catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
+            deleted_users: DeletedUsers::default(),
         }
     }
 
@@ -303,6 +306,7 @@ impl PolicyResolver {
             .iter()
             .filter(|name| !self.users.contains_key(name.as_str()))
         {
+            self.deleted_users.record_change(name, catalog);
             let versions = previous.users.get(name).zip(updated.users.get(name));
             *accounts.entry(name.to_string()).or_default() |=
                 versions.is_some_and(|(old, new)| new.password_hash != old.password_hash);
@@ -520,6 +524,7 @@ mod tests {
             users: users.collect(),
             catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
+            deleted_users: DeletedUsers::default(),
         }
     }
 

@@ -70,8 +70,9 @@ impl NodeRpc for Recheck {
 }
 
 /// Announces and applies changed records, until the handles are dropped.
-pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 4] {
+pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 5] {
     [
+        super::deleted_users::start(cluster),
         super::dependencies::start(cluster),
         Task::new("access_announcement")
             .on(cluster.0.fleet.access_changes().trigger())

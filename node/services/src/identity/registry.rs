@@ -26,6 +26,14 @@ pub trait Registry: Send + Sync {
         Box::pin(std::future::ready(Ok(None)))
     }
 
+    /// See [`FleetRouter::end_offline_session`]. Discards the will.
+    fn end_offline_session<'a>(
+        &'a self,
+        _client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
     /// Returns the record of a device or an app.
     fn client<'a>(
         &'a self,
@@ -67,6 +75,16 @@ pub trait Registry: Send + Sync {
 
 /// Fails with `Refused::Stopping` once the router is dropped.
 impl Registry for Weak<FleetRouter> {
+    fn end_offline_session<'a>(
+        &'a self,
+        client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(async move {
+            let router = self.upgrade().ok_or(Refused::Stopping)?;
+            router.end_offline_session(client, true).await
+        })
+    }
+
     fn client<'a>(
         &'a self,
         client: &'a ClientId,
